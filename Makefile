@@ -167,8 +167,8 @@ examples: setup default-lab ## Build the programs in examples/ and run them thro
 	esac); done
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples $(LANGUAGES)
 
-bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000] [AGENT=1]
-	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
+bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites|planned [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000] [AGENT=1]
+	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms, sites or planned" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 
 simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1]

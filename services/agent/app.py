@@ -128,6 +128,7 @@ class Agent:
                     self._servers[port].assign(assignment)
                 if is_current:
                     self._servers[port].set_gate(assignment.gate, self._nodes)
+                    self._servers[port].drain(assignment.drain_ms)
         if is_current and response.nodes and tuple(response.nodes) != facts.nodes:
             facts.nodes = tuple(response.nodes)
             self._follow_nodes()

@@ -4,6 +4,9 @@ The rules contain the time at which they end, so a gate opens by itself if the a
 
     table inet primacy_3306 { chain gate { type filter hook input priority -10
         ip saddr != NODE … tcp dport 3306 tcp flags & (syn | ack) == syn meta time < END reject with tcp reset } }
+
+During a drain, a second chain drops new connections to the virtual IPs. TCP repeats them after a second, and then
+reaches the new primary.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 
 from pyroute2.netlink.nfnetlink import nftsocket as nft
-from pyroute2.nftables.expressions import genex
+from pyroute2.nftables.expressions import genex, verdict
 
 from services.agent import netlink
 from services.shared.runtime.clock import boottime_ns
@@ -29,6 +32,7 @@ _INET, _INPUT, _PRIORITY = 1, 1, -10
 _FAMILIES: Final = {4: (2, 12), 6: (10, 8)}
 """By IP version: its number in netfilter, and the offset of the source address in its header."""
 _NETWORK_HEADER, _TRANSPORT_HEADER = 1, 2
+_DROP: Final = 0
 _SYN, _ACK = 0x02, 0x10
 _TCP_RESET, _TO_NETWORK_ORDER, _REGISTER = 1, 1, 1
 
@@ -66,30 +70,46 @@ class Gate:
         self._replace_rules()
         self._end_ns, self._start_ns = 0, -CLOSED_NS
 
+    def defer(self, destinations: Collection[IPv4Address | IPv6Address], duration_ns: int) -> None:
+        """Drop new connections to some addresses of this host for a time; 0 ends that."""
+        end_time_ns, rules = time.time_ns() + min(duration_ns, CLOSED_NS), []
+        for address in destinations if duration_ns else ():
+            length = len(address.packed)  # The destination follows the source in both headers.
+            destination = _load(_NETWORK_HEADER, _FAMILIES[address.version][1] + length, length)
+            match = self._new_connection(address.version, end_time_ns)
+            rules.append([*match, destination, _compare(address.packed), *verdict(_DROP)])
+        self._replace_rules(*rules, name="drain")
+
     def _rule(self, version: int, admitted: Collection[IPv4Address | IPv6Address], end_time_ns: int) -> list[Any]:
-        family, source_offset = _FAMILIES[version]
         sources = [address.packed for address in admitted if address.version == version]
+        return [
+            *self._new_connection(version, end_time_ns),
+            _load(_NETWORK_HEADER, _FAMILIES[version][1], 4 if version == 4 else 16),
+            *(_compare(source, nft.Cmp.NFT_CMP_NEQ) for source in sources),
+            genex("reject", {"type": _TCP_RESET}),
+        ]
+
+    def _new_connection(self, version: int, end_time_ns: int) -> list[Any]:
+        """Return the expressions that match the first packet of a connection to the port, until a Unix time."""
+        family = _FAMILIES[version][0]
         mask = genex("bitwise", _in_place(len=1, mask=_data(bytes([_SYN | _ACK])), xor=_data(b"\0")))
         return [
             *(_meta(nft.Meta.NFT_META_NFPROTO), _compare(bytes([family]))),
             *(_meta(nft.Meta.NFT_META_L4PROTO), _compare(bytes([socket.IPPROTO_TCP]))),
             *(_load(_TRANSPORT_HEADER, 2, 2), _compare(struct.pack("!H", self._port))),
             *(_load(_TRANSPORT_HEADER, 13, 1), mask, _compare(bytes([_SYN]))),
-            _load(_NETWORK_HEADER, source_offset, 4 if version == 4 else 16),
-            *(_compare(source, nft.Cmp.NFT_CMP_NEQ) for source in sources),
             _meta(nft.Meta.NFT_META_TIME_NS),
             genex("byteorder", _in_place(op=_TO_NETWORK_ORDER, len=8, size=8)),
             _compare(struct.pack("!Q", end_time_ns), nft.Cmp.NFT_CMP_LT),
-            genex("reject", {"type": _TCP_RESET}),
         ]
 
-    def _replace_rules(self, *rules: list[Any], commit: bool = True) -> None:
+    def _replace_rules(self, *rules: list[Any], name: str = "gate", commit: bool = True) -> None:
         """Replace the rules of the chain in one transaction; the kernel rolls back one without an end."""
         hook = {"attrs": [("NFTA_HOOK_HOOKNUM", _INPUT), ("NFTA_HOOK_PRIORITY", _PRIORITY)]}
-        chain = {"table": self._table, "chain": "gate"}
+        chain = {"table": self._table, "chain": name}
         changes = (
             _change(nft.NFT_MSG_NEWTABLE, nft.nft_table_msg, name=self._table),
-            _change(nft.NFT_MSG_NEWCHAIN, nft.nft_chain_msg, table=self._table, name="gate", hook=hook, type="filter"),
+            _change(nft.NFT_MSG_NEWCHAIN, nft.nft_chain_msg, table=self._table, name=name, hook=hook, type="filter"),
             _change(nft.NFT_MSG_DELRULE, nft.nft_rule_msg, **chain),
             *(_change(nft.NFT_MSG_NEWRULE, nft.nft_rule_msg, **chain, expressions=rule) for rule in rules),
         )

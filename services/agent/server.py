@@ -73,6 +73,7 @@ class Server:
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
         self._is_primary = False
+        self._is_draining = False
         self._confirmed_s = -math.inf
         self._role_changed = asyncio.Event()
         self._virtual_ips = [
@@ -255,6 +256,13 @@ class Server:
                 self._gate.open()
         if self._gate.is_closed != was_closed:
             log.info("agent.gate_changed", extra={"port": self.port, "closed": not was_closed})
+
+    def drain(self, remaining_ms: int) -> None:
+        """Let new connections to the virtual IPs wait for at most this time; 0 admits them again."""
+        if self._virtual_ips and (remaining_ms or self._is_draining):
+            with self._attempt("close the port"):
+                self._gate.defer([virtual_ip.address for virtual_ip in self._virtual_ips], remaining_ms * 10**6)
+            self._is_draining = bool(remaining_ms)
 
     async def _keep_virtual_ips(self) -> NoReturn:
         while True:

@@ -20,6 +20,7 @@ from primacy.topology.v1 import topology_pb2
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import doubt_about, possible_successors
 from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.readers import lag_of
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +41,7 @@ class Standing(enum.StrEnum):
     """What a gateway knows about a published primary; see `docs/reference/http.md#the-stream-of-routes`."""
 
     REPLACED = "replaced"
+    DRAINING = "draining"
     CURRENT = "current"
     ABANDONED = "abandoned"
     FOLLOWED = "followed"
@@ -66,6 +68,8 @@ class ClusterFollower:
         self.evaluated = asyncio.Event()
         self.used_at = self._began_at = monotonic_s()
         self._followed_at = self._leaderless_at = float("-inf")
+        self._current_at: dict[str, float] = {}
+        """For each member, the monotonic time up to which it is known to have all transactions."""
         self._withdrawn = False
         self._withdrawal: asyncio.TimerHandle | None = None
 
@@ -78,9 +82,16 @@ class ClusterFollower:
         if is_probed and self._withdrawn:
             return Standing.DOUBTFUL
         if has_leader:
-            return Standing.CURRENT
+            return Standing.DRAINING if self._directory.drain_left_s(primary) else Standing.CURRENT
         is_followed = is_probed and now < self._followed_at + self._tolerated_s()
         return Standing.FOLLOWED if is_followed else Standing.UNVERIFIED
+
+    def is_fresh(self, endpoint: str, max_lag: timedelta) -> bool:
+        """Return whether the data of a member is young enough. That of a stopped replica ages with the clock."""
+        lag = lag_of(self.members[endpoint]) if self.members else None
+        if lag is not None:
+            return lag <= max_lag
+        return monotonic_s() - self._current_at.get(endpoint, float("-inf")) <= max_lag.total_seconds()
 
     async def run(self) -> None:
         """Follow the cluster until no load balancer asks about it."""
@@ -116,6 +127,12 @@ class ClusterFollower:
         if self.members is None:
             self._directory.notify_change()
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
+        snapshot_time, now = response.snapshot.snapshot_time.ToDatetime(UTC), monotonic_s()
+        for endpoint, member in self.members.items():
+            lag = timedelta() if endpoint == self._primary.endpoint else lag_of(member)
+            if lag is not None:
+                age = snapshot_time - member.reading.last_seen_time.ToDatetime(UTC) + lag
+                self._current_at[endpoint] = now - age.total_seconds()
         return response.snapshot
 
     async def _verify(self, probe_s: float) -> None:

@@ -74,7 +74,9 @@ class DirectoryFollower:
         """The cluster that each alias belongs to."""
         self._items = RegistryClient(channel, "this node", _SILENCE)
         self._policies = Registry().policies
-        self._failure_timeouts_s: dict[PublishedPrimary, float] = {}
+        self._effective: dict[PublishedPrimary, Policy] = {}
+        self._drain_ends: dict[str, tuple[int, float]] = {}
+        """The log index and the monotonic end of the last drain of each cluster."""
         self.next_change = asyncio.Event()
         """Set, and then replaced, when a route changes."""
         self.leader_contact_at: float | None = None
@@ -100,11 +102,21 @@ class DirectoryFollower:
 
     def failure_timeout_s(self, primary: PublishedPrimary) -> float:
         """Return how long the other nodes wait for a silent primary before they replace it."""
-        if primary not in self._failure_timeouts_s:
+        return self.policy_of(primary).failure_timeout.total_seconds()
+
+    def policy_of(self, primary: PublishedPrimary) -> Policy:
+        if primary not in self._effective:
             host, _, port = primary.endpoint.rpartition(":")
             policy = effective_policy(self._policies, Policy(), primary.cluster_id, InstanceKey(host, int(port)))
-            self._failure_timeouts_s[primary] = policy.failure_timeout.total_seconds()
-        return self._failure_timeouts_s[primary]
+            self._effective[primary] = policy
+        return self._effective[primary]
+
+    def drain_left_s(self, primary: PublishedPrimary) -> float:
+        """Return for how long new connections to a primary should still wait; 0 = they should not."""
+        entry = self._by_id.get(primary.cluster_id)
+        if entry is None or not entry.HasField("drain"):
+            return 0
+        return max(0, self._drain_ends[primary.cluster_id][1] - monotonic_s())
 
     @property
     def problem(self) -> str:
@@ -131,7 +143,7 @@ class DirectoryFollower:
 
     async def _follow_policies(self) -> None:
         async for registry in self._items.watch():
-            self._policies, self._failure_timeouts_s = registry.policies, {}
+            self._policies, self._effective = registry.policies, {}
 
     async def _follow_primaries(self) -> None:
         first = True
@@ -149,6 +161,11 @@ class DirectoryFollower:
     def _take(self, changed: Any) -> None:
         """Apply changed entries. A server may choose the alias of its cluster, so one in use stays with its cluster."""
         self._by_id |= {primary.cluster_id: primary for primary in changed}
+        for primary in changed:
+            drain, known = primary.drain, self._drain_ends.get(primary.cluster_id, (0, 0.0))
+            if primary.HasField("drain") and drain.log_index != known[0]:
+                end_s = monotonic_s() + drain.remaining.ToTimedelta().total_seconds()
+                self._drain_ends[primary.cluster_id] = drain.log_index, end_s
         sharing: defaultdict[str, list[str]] = defaultdict(list)
         for primary in self._by_id.values():
             sharing[primary.alias].append(primary.cluster_id)

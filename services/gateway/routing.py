@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from services.gateway.addresses import Addresses
-from services.gateway.clusters import Clusters, Standing
+from services.gateway.clusters import ClusterFollower, Clusters, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
 from services.shared.runtime.clock import monotonic_s
@@ -23,6 +23,7 @@ from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
 ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
 _HEARTBEAT_S: Final = 1.0
+_ROUTABLE: Final = (Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
 _MOST_CLUSTERS: Final = 200
 """The names in a request of HAProxy must fit into its buffer of 16 KB."""
 
@@ -101,7 +102,8 @@ class Routing:
         await read_body(receive)
         headers = [(b"content-type", b"text/plain; charset=utf-8"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
-        await while_connected(receive, self._send_routes(names, max_lag, is_allowed, send))
+        site = request.query.get("site", "")
+        await while_connected(receive, self._send_routes(names, max_lag, site, is_allowed, send))
         return None
 
     def stop(self) -> None:
@@ -110,7 +112,7 @@ class Routing:
         self._directory.notify_change()
 
     async def _send_routes(
-        self, names: Sequence[str], max_lag: timedelta, is_allowed: Callable[[], bool], send: Send
+        self, names: Sequence[str], max_lag: timedelta, site: str, is_allowed: Callable[[], bool], send: Send
     ) -> None:
         while is_allowed() and not self._stopping:
             changed = self._directory.next_change
@@ -120,7 +122,9 @@ class Routing:
                     # A report from across a cut must expire before the local gateway withdraws the primary.
                     valid_s = self._directory.failure_timeout_s(primary) / 2
                     interval_s = min(interval_s, valid_s / 3)
-                    lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(primary, max_lag)} ;\n")
+                    # A router ends a drain by itself when the report expires.
+                    valid_s = round(min(valid_s, self._directory.drain_left_s(primary) or valid_s), 3)
+                    lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(primary, max_lag, site)} ;\n")
             await send({"type": "http.response.body", "body": "".join(lines).encode() or b"\n", "more_body": True})
             with contextlib.suppress(TimeoutError):
                 # All streams wake up together, which costs less than a turn of the loop for each.
@@ -128,14 +132,29 @@ class Routing:
                     await changed.wait()
         await send({"type": "http.response.body", "body": b""})
 
-    def _route(self, primary: PublishedPrimary, max_lag: timedelta) -> str:
+    def _route(self, primary: PublishedPrimary, max_lag: timedelta, site: str) -> str:
         cluster = self._clusters.of(primary)
         members = cluster.members or {}
         # Every member is resolved, so that the address is known when it is promoted.
         servers = {name: f"{quote(name, safe=':')}={self._addresses.of(name)}" for name in (primary.endpoint, *members)}
-        fields = [primary.cluster_id, str(primary.epoch), cluster.standing(primary), servers.pop(primary.endpoint)]
-        replicas = [server for name, server in servers.items() if not problem_of(members[name], max_lag)]
-        return " ".join(fields + (replicas if members else ["?"]))
+        fields = [primary.cluster_id, str(primary.epoch), cluster.standing(primary), servers[primary.endpoint]]
+        marks = self._readers(primary, cluster, max_lag, site)
+        readers = [f"{mark}{servers[name]}" for name, mark in marks.items()]
+        return " ".join(fields + (readers if members else ["?"]))
+
+    def _readers(
+        self, primary: PublishedPrimary, cluster: ClusterFollower, max_lag: timedelta, site: str
+    ) -> dict[str, str]:
+        """Return the servers whose data may be read; `!` marks those that keep their connections, but get no more."""
+        replicas = {name: member for name, member in (cluster.members or {}).items() if name != primary.endpoint}
+        fit = [name for name, replica in replicas.items() if not problem_of(replica, max_lag)]
+        chosen = [name for name in fit if site and replicas[name].data_center == site] or fit
+        fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
+        if cluster.standing(primary) in _ROUTABLE:
+            fresh.append(primary.endpoint)
+            if not chosen and self._directory.policy_of(primary).read_from_primary:
+                chosen = [primary.endpoint]
+        return {name: "" if name in chosen else "!" for name in fresh}
 
 
 def _verdict(is_up: bool, text: str) -> Response:

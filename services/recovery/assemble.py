@@ -72,6 +72,7 @@ from services.recovery.integrations.publish.proxysql import (
     ProxysqlPublisher,
     ProxysqlServer,
     hostgroups_version,
+    resumed_hostgroups,
     wanted_hostgroups,
 )
 from services.recovery.integrations.publish.stores import (
@@ -299,8 +300,8 @@ def proxysql_of(
     """Return the publisher that updates ProxySQL servers while this node leads."""
     return ProxysqlPublisher(
         [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
-        lambda: wanted_hostgroups(node_state, settings.proxysql_hostgroups) if leads() else (),
-        lambda: leads() and hostgroups_version(node_state, settings.proxysql_hostgroups),
+        lambda: (wanted_hostgroups if leads() else resumed_hostgroups)(node_state, settings.proxysql_hostgroups),
+        lambda: (hostgroups_version if leads() else resumed_hostgroups)(node_state, settings.proxysql_hostgroups),
         settings.key_value_interval,
     )
 

@@ -21,9 +21,10 @@ from tests.simulation.node import Node
 
 _TIMEOUT_S: Final = 4.0
 _CONNECT_S: Final = 1.0
+_HOLD_S: Final = 0.02
 _STANDINGS: Final = list(Standing)
 """In the order in which they decide within an epoch: see "The stream of routes" in `docs/reference/http.md`."""
-_WRITABLE: Final = (Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
+_WRITABLE: Final = (Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
 
 
 class _Report(NamedTuple):
@@ -48,6 +49,12 @@ class Router:
 
     def primary(self) -> InstanceKey | None:
         return self._route.primary if self._route and self._route.standing in _WRITABLE else None
+
+    @property
+    def is_holding(self) -> bool:
+        """Whether new connections wait for the end of a drain."""
+        route = self._route
+        return route is not None and route.standing is Standing.DRAINING and self._world.now_s < route.expire_s
 
     async def _follow(self, node: Node) -> None:
         while True:
@@ -102,14 +109,20 @@ class Application:
         self._rows = rows
         self._on_acknowledged = on_acknowledged
         self._session: Session | None = None
+        self.error_count = 0
 
     def disconnect(self) -> None:
         if self._session is not None:
             self._session.close()
 
-    async def run(self, endpoint: Callable[[], InstanceKey | None], pause_s: float) -> None:
+    async def run(
+        self, endpoint: Callable[[], InstanceKey | None], pause_s: float, router: Router | None = None
+    ) -> None:
+        """Write until cancelled; a router holds new connections during a drain."""
         while True:
             await asyncio.sleep(pause_s * self._world.chance.uniform(0.5, 1.5))
+            while router is not None and router.is_holding and not (self._session and self._session.is_open):  # noqa: ASYNC110
+                await asyncio.sleep(_HOLD_S)
             if (key := endpoint()) is not None:
                 await self.write(key)
 
@@ -124,6 +137,7 @@ class Application:
             server = session.server
             transaction = await session.execute(lambda: server.write(session, row, transfer_s), _TIMEOUT_S)
         except MysqlError:
+            self.error_count += 1
             self.disconnect()
         else:
             self._on_acknowledged(server, transaction)

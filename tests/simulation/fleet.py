@@ -48,6 +48,7 @@ class Fleet:
         self._chance = random.Random(f"fleet {scenario.seed}")
         self._rows = itertools.count(1)
         self._has_own_client: list[Server] = []
+        self.routed: list[tuple[Router, Application]] = []
         topologies = {"shop": scenario.layout.topology} | (
             {"mail": _OTHER_CLUSTER} if scenario.has_other_cluster else {}
         )
@@ -171,7 +172,8 @@ class Fleet:
         application = self.application_in(site)
         router = Router(self.world, f"application.{site}", self.nodes, cluster.cluster_id)
         router.on_change = application.disconnect
-        self.world.spawn(application.run(router.primary, _ROUTED_PAUSE_S))
+        self.routed.append((router, application))
+        self.world.spawn(application.run(router.primary, _ROUTED_PAUSE_S, router))
 
     def write_directly(self, server: Server) -> None:
         """Start an application that writes to one address for as long as the server stays in its cluster."""

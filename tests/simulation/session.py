@@ -407,6 +407,13 @@ class ModelSession(port.Session):
     def clients(self, *, stalled: bool = False) -> list[port.Client]:
         return self._look(lambda server: [_client(other) for other in server.sessions if other is not self._link])
 
+    def application_activity(self) -> list[port.ApplicationSession]:
+        def sessions(server: Server) -> list[port.ApplicationSession]:
+            applications = (other for other in server.sessions if other.is_application)
+            return [port.ApplicationSession(other.id, other.activity, other.is_executing) for other in applications]
+
+        return self._look(sessions)
+
     def wait_cause(self) -> WaitCause | None:
         return self._look(rows.wait_cause)
 

@@ -41,8 +41,8 @@ class Routed:
 
 
 @asynccontextmanager
-async def behind_haproxy(suite: Suite, fleet: Fleet) -> AsyncIterator[Routed]:
-    """Start HAProxy and an application that writes through it; yield both once it writes."""
+async def haproxy_of(suite: Suite, fleet: Fleet) -> AsyncIterator[tuple[HaProxy, str, int]]:
+    """Start HAProxy; yield it, the name of the cluster, and the port for writes."""
     request = discovery_pb2.GetTopologyRequest(cluster=fleet.primary.endpoint)
     snapshot = (await suite.running[0].discovery.GetTopology(request, timeout=30)).snapshot
     name = snapshot.clusters[0].alias or snapshot.clusters[0].cluster_id
@@ -52,6 +52,13 @@ async def behind_haproxy(suite: Suite, fleet: Fleet) -> AsyncIterator[Routed]:
     text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:
         async with HaProxy(text, Path(directory)) as proxy:
-            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
-                await eventually(lambda: len(writer.acknowledged) > _WARM_WRITES, within=60, message=lambda: proxy.log)
-                yield Routed(writer, proxy, name)
+            yield proxy, name, port
+
+
+@asynccontextmanager
+async def behind_haproxy(suite: Suite, fleet: Fleet) -> AsyncIterator[Routed]:
+    """Start HAProxy and an application that writes through it; yield both once it writes."""
+    async with haproxy_of(suite, fleet) as (proxy, name, port):
+        with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
+            await eventually(lambda: len(writer.acknowledged) > _WARM_WRITES, within=60, message=lambda: proxy.log)
+            yield Routed(writer, proxy, name)

@@ -44,6 +44,13 @@ class RoutingNode(ScriptedNode):
         self._primary, self._epoch = port, epoch
         self.send("WatchPrimaries", self._primaries())
 
+    def drain(self, log_index: int, remaining: timedelta) -> None:
+        """Announce a drain; `publish` ends it."""
+        message = self._primaries()
+        message.changed[0].drain.log_index = log_index
+        message.changed[0].drain.remaining.FromTimedelta(remaining)
+        self.send("WatchPrimaries", message)
+
     def fail_over(self, chosen: int | None = None) -> None:
         """Report an open failover of the primary."""
         successor = "" if chosen is None else f"{self._host}:{chosen}"
@@ -53,7 +60,7 @@ class RoutingNode(ScriptedNode):
         )
         self.send("WatchRecords", journal_pb2.WatchRecordsResponse(changed=[record]))
 
-    def _primaries(self) -> Message:
+    def _primaries(self) -> primary_pb2.WatchPrimariesResponse:
         endpoint = f"{self._host}:{self._primary}"
         primary = primary_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
         return primary_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())

@@ -86,12 +86,15 @@ class PrimaryFollower:
         self._metadata = (("authorization", f"Bearer {token}"),) if token else ()
         self._stream_deadline_s = stream_deadline_s
         self._pid = os.getpid()
-        self._lock = threading.RLock()
+        self._lock = threading.Condition()
         self._newest: WatchPrimaryResponse | None = None
         self._confirmed_at: float | None = None
         self._known = threading.Event()
         self._closed = threading.Event()
         self._listeners: list[Callable[[Primary], object]] = []
+        self._drain_listeners: list[Callable[[Primary], object]] = []
+        self._drain_index = 0
+        self._drain_end_s = 0.0
         self._calls: dict[str, Any] = {}
         self._problems = dict.fromkeys(nodes, "no response yet")
         self._threads = [
@@ -126,6 +129,19 @@ class PrimaryFollower:
         return self._newest.primary
 
     @property
+    def is_draining(self) -> bool:
+        """Whether a switchover asks clients to start no transaction."""
+        return time.monotonic() < self._drain_end_s
+
+    def await_primary(self, timeout_s: float = 10.0) -> Primary:
+        """Return the primary like `primary`, but first wait for the end of a drain, which takes at most 10 s."""
+        if self.is_draining:
+            with self._lock:
+                while self.is_draining and not self._closed.is_set():
+                    self._lock.wait(self._drain_end_s - time.monotonic())
+        return self.primary(timeout_s)
+
+    @property
     def staleness_s(self) -> float | None:
         """Seconds since a node last reported the current primary, normally less than two; None = never."""
         return None if self._confirmed_at is None else time.monotonic() - self._confirmed_at
@@ -140,10 +156,16 @@ class PrimaryFollower:
             if self._newest is not None:
                 _notify(listener, self._newest.primary)
 
+    def on_drain(self, listener: Callable[[Primary], object]) -> None:
+        """Call `listener` when a drain begins, as in `on_change`. It should close idle connections to that primary."""
+        with self._lock:
+            self._drain_listeners.append(listener)
+
     def close(self) -> None:
         """End all streams and wait for the threads. A listener must not call this."""
         with self._lock:
             self._closed.set()
+            self._lock.notify_all()
             for call in self._calls.values():
                 call.cancel()
         for thread in self._threads:
@@ -206,6 +228,19 @@ class PrimaryFollower:
                 log.info("primary of %s: %s, epoch %d", self._request.cluster, primary.endpoint, primary.epoch)
                 for listener in self._listeners:
                     _notify(listener, primary)
+            if self._newest is response:
+                self._note_drain(primary)
+
+    def _note_drain(self, primary: Primary) -> None:
+        """Begin or end a drain. Repeated reports never extend one, whatever the clocks of the nodes are."""
+        if not primary.HasField("drain"):
+            self._drain_end_s = 0.0
+            self._lock.notify_all()
+        elif primary.drain.log_index != self._drain_index:
+            self._drain_index = primary.drain.log_index
+            self._drain_end_s = time.monotonic() + primary.drain.remaining.ToTimedelta().total_seconds()
+            for listener in self._drain_listeners:
+                _notify(listener, primary)
 
     def _report(self, node: str, problem: str) -> None:
         """Record the problem of a node, and log it if it is a new one."""

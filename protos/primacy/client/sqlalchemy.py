@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import weakref
 from typing import Any, Final
 
 from primacy.client import Primary, PrimaryFollower
 from sqlalchemy import Connection, Dialect, Engine, event, exc
-from sqlalchemy.pool import ConnectionPoolEntry
+from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
 _EPOCH: Final = "primacy_epoch"
 """Key in the `info` of a connection: the cluster id and the epoch at the time of its login."""
+_POOL: Final = "primacy_pool"
+"""The same for the number of pools that had been dropped by then."""
+_CLOSES_ITSELF: Final = "DO GET_LOCK(CONCAT('primacy.client.', CONNECTION_ID()), 0)"
+"""A drain waits for a session with this lock instead of closing it between two statements."""
 
 
 class PrimaryChanged(Exception):
@@ -19,24 +25,46 @@ class PrimaryChanged(Exception):
 def follow_primary(engine: Engine, follower: PrimaryFollower) -> None:
     """Connect a new engine to the current primary instead of the host and port of its URL. Not for asyncio engines.
 
+    During a switchover, connections that are in use finish their work, and a checkout waits for the new primary.
+
     When the epoch changes, the pool is dropped. A connection that is in use is closed at its next statement or commit,
     which raises `OperationalError` and is not sent. A statement that was already sent is not interrupted, so set the
     timeouts of the driver. Connecting raises `NoPrimary` if the follower has had no response yet.
     """
+    dropped_count, has_connections = 0, False
+    dropped = weakref.WeakSet[Pool]()
 
     def is_outdated(info: dict[Any, Any]) -> bool:
         return info.get(_EPOCH) != _epoch_of(follower.primary())
 
     def connect(dialect: Dialect, entry: ConnectionPoolEntry, arguments: Any, options: dict[str, Any]) -> Any:
-        primary = follower.primary()
-        entry.info[_EPOCH] = _epoch_of(primary)
+        nonlocal has_connections
+        primary = follower.await_primary()
+        entry.info[_EPOCH], entry.info[_POOL], has_connections = _epoch_of(primary), dropped_count, True
         # Threads may share `options`, so it is not modified.
-        return dialect.connect(*arguments, **{**options, "host": primary.host, "port": primary.port})
+        connection = dialect.connect(*arguments, **{**options, "host": primary.host, "port": primary.port})
+        # Galera refuses named locks.
+        with contextlib.suppress(dialect.loaded_dbapi.Error), contextlib.closing(connection.cursor()) as cursor:
+            cursor.execute(_CLOSES_ITSELF)
+        return connection
+
+    def drop_pool(primary: Primary) -> None:
+        nonlocal dropped_count, has_connections
+        if has_connections:  # Otherwise it is the pool in which checkouts wait for the end of a drain.
+            dropped_count, has_connections = dropped_count + 1, False
+            dropped.add(engine.pool)
+            engine.dispose(close=False)
+            for pool in list(dropped):  # A checkout that was waiting in an earlier one may have connected since.
+                pool.dispose()
+
+    def close_if_dropped(dbapi_connection: object, entry: ConnectionPoolEntry) -> None:
+        if dbapi_connection is not None and (follower.is_draining or entry.info.get(_POOL) != dropped_count):
+            entry.invalidate()
 
     def replace_if_outdated(dbapi_connection: object, entry: ConnectionPoolEntry, proxy: object) -> None:
         # Covers the moment between a change and the drop of the pool, and threads that wait for the dropped pool.
-        if is_outdated(entry.info):
-            raise exc.DisconnectionError("the primary has changed")
+        if follower.is_draining or is_outdated(entry.info):
+            raise exc.DisconnectionError("the primary changes")
 
     def refuse_if_outdated(connection: Connection, *details: object) -> None:
         if not connection.invalidated and is_outdated(connection.info):
@@ -48,7 +76,9 @@ def follow_primary(engine: Engine, follower: PrimaryFollower) -> None:
     event.listen(engine, "checkout", replace_if_outdated)
     event.listen(engine, "before_cursor_execute", refuse_if_outdated)
     event.listen(engine, "commit", refuse_if_outdated)
-    follower.on_change(lambda _: engine.dispose())
+    event.listen(engine, "checkin", close_if_dropped)
+    follower.on_change(drop_pool)
+    follower.on_drain(drop_pool)
 
 
 def _epoch_of(primary: Primary) -> tuple[str, int]:

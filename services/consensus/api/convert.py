@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 
-from services.consensus.core.state.clusters import ClusterRecord, ForgottenMember
+from services.consensus.core.state.clusters import ClusterRecord, Drain, ForgottenMember
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
@@ -38,7 +38,7 @@ from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.recovery_record import Acknowledgement, Hold, RecoveryRecord, StepRecord, StopRecord
 from services.consensus.lease_holders import Validity
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.mapping import duration_from_proto, mapping, milliseconds_to_time
+from services.shared.runtime.mapping import duration_from_proto, mapping, milliseconds_to_duration, milliseconds_to_time
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.requests import key_from_request
 
@@ -50,6 +50,7 @@ MAX_INSTANCE: Final = 263
 MAX_STEPS: Final = 1_000
 MAX_STATEMENT: Final = 1_000
 MAX_POSITION: Final = 16_000
+_LONGEST_DRAIN_MS: Final = 10_000
 _ROLES: Final = frozenset(role.value for role in Role)
 _PHASES: Final = frozenset(phase.value for phase in Phase)
 _MILLISECOND: Final = timedelta(milliseconds=1)
@@ -209,6 +210,7 @@ def record_steps_from_proto(request: journal_pb2.RecordStepRequest) -> RecordSte
         else (_step_from_request(first, "step"),),
         recovery_data=_data_from_request(request.recovery_data, "recovery_data"),
         notes=_notes_from_request(request.notes),
+        drain_ms=min(_milliseconds(request.drain, "drain"), _LONGEST_DRAIN_MS) if request.HasField("drain") else None,
     )
 
 
@@ -320,13 +322,25 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
 _member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"})[1]
 _pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
 mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forget_time"})
-_cluster_to_proto = mapping(ClusterRecord, journal_pb2.ClusterRecord, names={"cluster_id": ""}, without=("primary",))[0]
+_cluster_to_proto = mapping(
+    ClusterRecord, journal_pb2.ClusterRecord, names={"cluster_id": "", "drain": ""}, without=("primary",)
+)[0]
 
 
 def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journal_pb2.ClusterRecord:
     message = _cluster_to_proto(record)
     message.primary.CopyFrom(primary_to_proto(primary))
+    if record.drain is not None:
+        message.primary.drain.CopyFrom(drain_to_proto(record.drain))
     return message
+
+
+def drain_to_proto(drain: Drain, remaining_ms: int | None = None) -> primary_pb2.Drain:
+    return primary_pb2.Drain(
+        log_index=drain.log_index,
+        end_time=milliseconds_to_time(drain.end_ms),
+        remaining=None if remaining_ms is None else milliseconds_to_duration(remaining_ms),
+    )
 
 
 mapping(Acknowledgement, journal_pb2.Acknowledgement, names={"write_ms": "time"})

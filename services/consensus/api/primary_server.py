@@ -14,8 +14,9 @@ from primacy.consensus.v1 import primary_pb2_grpc
 from services.consensus.api import convert
 from services.consensus.api.journal_server import PROGRESS_S, watch_changes
 from services.consensus.app import ConsensusApp
+from services.consensus.core.state.clusters import Drain
 from services.consensus.core.state.directory import PublishedPrimary
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
 from services.shared.runtime.paging import page_of
 
@@ -89,18 +90,18 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
         await self._quorum.confirm()
         primary, changed = await self._app.primary(cluster, linearizable=False), True
         while True:
-            revision = self._app.loop.machine.mark.applied_index
+            revision, drain = self._app.loop.machine.mark.applied_index, self._drain_of(primary)
             yield pb.WatchPrimaryResponse(primary=self._named(primary), changed=changed, revision=revision)
-            if not await self._is_replaced_within(primary, PROGRESS_S):
+            if not await self._changes_within(primary, drain, PROGRESS_S):
                 await self._quorum.require_recent()
             machine, previous = self._app.loop.machine, primary
             # An alias that was deleted, or that a second cluster also reports, stays with its cluster.
             primary = machine.find_primary(cluster) or machine.directory.get(previous.cluster_id) or previous
             changed = primary != previous
 
-    async def _is_replaced_within(self, primary: PublishedPrimary, within_s: float) -> bool:
+    async def _changes_within(self, primary: PublishedPrimary, drain: Drain | None, within_s: float) -> bool:
         loop, until_s = self._app.loop, monotonic_s() + within_s
-        while loop.machine.directory.get(primary.cluster_id) == primary:
+        while loop.machine.directory.get(primary.cluster_id) == primary and self._drain_of(primary) == drain:
             if (left_s := until_s - monotonic_s()) <= 0:
                 return False
             await loop.applied.wait_beyond(loop.applied.count, left_s)
@@ -131,4 +132,10 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
 
     def _named(self, primary: PublishedPrimary) -> pb.Primary:
         name = self._app.loop.machine.registry.get("cluster_name", primary.cluster_id)
-        return convert.primary_to_proto(primary, name.value.alias if name is not None else "")
+        message = convert.primary_to_proto(primary, name.value.alias if name is not None else "")
+        if (drain := self._drain_of(primary)) and (remaining_ms := drain.remaining_ms(wall_clock_ms())):
+            message.drain.CopyFrom(convert.drain_to_proto(drain, remaining_ms))
+        return message
+
+    def _drain_of(self, primary: PublishedPrimary) -> Drain | None:
+        return self._app.loop.machine.clusters.get(primary.cluster_id).drain

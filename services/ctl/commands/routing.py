@@ -36,6 +36,7 @@ async def haproxy(
     ] = "127.0.0.1:3306",
     relay_port: Annotated[int, typer.Option(min=1, max=65535, help="Port on loopback that the script uses.")] = 14059,
     max_lag: Annotated[str, typer.Option(metavar="DURATION", help="Highest lag of a replica to read from.")] = "10s",
+    site: Annotated[str, typer.Option(metavar="NAME", help="Read from the replicas in this site if any is fit.")] = "",
     state_file: Annotated[Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")] = STATE_FILE,
     certificate: Annotated[
         Path | None, typer.Option(metavar="FILE", help="With TLS: certificate and key for HAProxy, in one PEM file.")
@@ -62,7 +63,7 @@ async def haproxy(
         relay_port,
         "" if certificate is None else f" ssl verify required ca-file {ca_file} crt {certificate}",
     )
-    text = configuration(gateways, backends, listen, max_lag, state_file)
+    text = configuration(gateways, backends, listen, max_lag, state_file, site)
     print(json_line({"configuration": text}) if session.output is OutputFormat.JSON else text, end="")
     print(f"In the directory of this configuration, run: primacy routing haproxy-script > {SCRIPT}", file=sys.stderr)
 

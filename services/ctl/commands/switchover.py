@@ -64,7 +64,7 @@ async def switchover(
 
     Everything is checked before writes are blocked. If anything fails before the promotion, all changes are rolled back
     and the old primary accepts writes again. Exit code 0 if it succeeded, 5 if a server does not replicate from the new
-    primary, 1 if it failed or was cancelled; `write block` is the time during which no server accepted writes.
+    primary, 1 if it failed or was cancelled; `stall` is the time during which applications could not commit.
     """
     wait_s = parse_seconds(wait_timeout) if wait else None
     request = pb.StartSwitchoverRequest(

@@ -44,9 +44,12 @@ def script() -> str:
 
 
 def configuration(
-    gateways: Gateways, clusters: Sequence[RoutedCluster], listen: str, max_lag: str, state_file: Path
+    gateways: Gateways, clusters: Sequence[RoutedCluster], listen: str, max_lag: str, state_file: Path, site: str = ""
 ) -> str:
-    """Return the configuration; `listen` is for the first primary, everything else has the ports after it."""
+    """Return the configuration; `listen` is for the first primary, everything else has the ports after it.
+
+    Reads go to the replicas in `site` if any is fit; empty = to all.
+    """
     host, _, port = listen.rpartition(":")
     names, sections = [], []
     for number, cluster in enumerate(clusters):
@@ -58,6 +61,7 @@ def configuration(
     general = _GENERAL.format(
         clusters=shlex.quote(" ".join(names)),
         max_lag=quote(max_lag),
+        site=f"\n    setenv PRIMACY_SITE {quote(site)}" if site else "",
         port=gateways.relay_port,
         state_file=shlex.quote(str(state_file)),
         script=SCRIPT,
@@ -81,7 +85,7 @@ _GENERAL: Final = """\
 # Made by `primacy routing haproxy`. In the same directory, run: primacy routing haproxy-script > {script}
 global
     setenv PRIMACY_CLUSTERS {clusters}
-    setenv PRIMACY_MAX_LAG {max_lag}
+    setenv PRIMACY_MAX_LAG {max_lag}{site}
     setenv PRIMACY_RELAY_PORT {port}
     # The last routes, for a start while no gateway responds. HAProxy must be able to create files in this directory.
     setenv PRIMACY_STATE_FILE {state_file}
@@ -117,8 +121,8 @@ listen primacy_gateways
 _CLUSTER: Final = """\
 frontend {name}
     bind {writes}
-    tcp-request inspect-delay 3s
-    tcp-request content lua.primacy_await_route {path} if {{ nbsrv({name}_primary) eq 0 }}
+    tcp-request inspect-delay 20s
+    tcp-request content lua.primacy_await_primary {path}
     default_backend {name}_primary
 
 backend {name}_primary

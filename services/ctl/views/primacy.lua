@@ -9,10 +9,12 @@ local STATE_FILE = os.getenv("PRIMACY_STATE_FILE")
 local START_S = 2 -- The saved routes may be old, so the gateways get this long to answer first.
 local SILENCE_S = 4 -- A gateway sends a line every second.
 local RETRY_MS = 500
+local HOLD_MS = 4 -- Interval at which a held connection is checked.
 
 -- Within an epoch, the report with the highest rank decides.
 local STANDINGS = {
-    replaced = { rank = 6, has_leader = true },
+    replaced = { rank = 7, has_leader = true },
+    draining = { rank = 6, has_leader = true, writable = true },
     current = { rank = 5, has_leader = true, writable = true },
     abandoned = { rank = 4 },
     followed = { rank = 3, writable = true },
@@ -54,21 +56,22 @@ local function server_for(backend, endpoint, address)
 end
 
 -- Enables exactly the listed servers. The others are disabled first, so that there are never two primaries.
+-- A server with the mark `!` keeps its sessions, but gets no new ones.
 local function enable_only(backend, list)
     if list == backend.list then
         return
     end
     backend.list = list
-    local wanted = {}
-    for endpoint, address in list:gmatch("(%S+:%d+)=(%S*)") do
-        wanted[endpoint] = address
+    local wanted, kept = {}, {}
+    for mark, endpoint, address in list:gmatch("(!?)(%S+:%d+)=(%S*)") do
+        (mark == "" and wanted or kept)[endpoint] = address
     end
     for endpoint, server in pairs(backend.enabled) do
-        if not wanted[endpoint] then
+        if kept[endpoint] then
+            server:set_drain()
+        elseif not wanted[endpoint] then
             server:set_maint()
-            if backend.closes_sessions then
-                server:shut_sess()
-            end
+            server:shut_sess()
             backend.enabled[endpoint] = nil
             if not backend.servers[endpoint] then
                 table.insert(backend.spares, server)
@@ -181,6 +184,9 @@ local function is_finished()
         return false
     end
     for _, cluster in pairs(clusters) do
+        if now() < cluster.held_at + 1 then -- Held connections are not sessions of a server yet.
+            return false
+        end
         for _, server in pairs(cluster.primary.enabled) do
             if server:get_stats().scur > 0 then
                 return false
@@ -262,8 +268,8 @@ local function save_changes()
     end
 end
 
-local function backend_named(name, closes_sessions)
-    local backend = { servers = {}, spares = {}, enabled = {}, closes_sessions = closes_sessions }
+local function backend_named(name)
+    local backend = { servers = {}, spares = {}, enabled = {} }
     for server_name, server in pairs(core.backends[name].servers) do
         if server_name:match("^spare%d+$") then
             table.insert(backend.spares, server)
@@ -279,17 +285,19 @@ core.register_init(function()
     for prefix, name in os.getenv("PRIMACY_CLUSTERS"):gmatch("(%S+)=(%S+)") do
         clusters[name] = {
             name = name,
-            primary = backend_named(prefix .. "_primary", true),
-            replicas = backend_named(prefix .. "_replicas", false),
+            primary = backend_named(prefix .. "_primary"),
+            replicas = backend_named(prefix .. "_replicas"),
             reports = {},
+            held_at = 0,
         }
         path = path .. "/" .. name
     end
+    local query = "?max_lag=" .. os.getenv("PRIMACY_MAX_LAG") .. "&site=" .. (os.getenv("PRIMACY_SITE") or "")
     load_saved()
     for gateway in pairs(core.backends.primacy_gateways.servers) do
         table.insert(gateways, gateway)
         core.register_task(function()
-            follow(gateway, path .. "?max_lag=" .. os.getenv("PRIMACY_MAX_LAG"))
+            follow(gateway, path .. query)
         end)
     end
     table.sort(gateways)
@@ -301,5 +309,17 @@ end)
 core.register_action("primacy_await_route", { "tcp-req" }, function(_, name)
     while starting and not clusters[name].primary.list do
         core.msleep(10)
+    end
+end, 1)
+
+-- Holds a connection for writes also during a drain. The drain ends with its report, even if no gateway responds.
+core.register_action("primacy_await_primary", { "tcp-req" }, function(_, name)
+    local cluster = clusters[name]
+    local function is_draining()
+        return cluster.route and cluster.route.standing == "draining" and now() < cluster.route.expires
+    end
+    while (starting and not cluster.primary.list) or is_draining() do
+        cluster.held_at = now()
+        core.msleep(HOLD_MS)
     end
 end, 1)

@@ -219,9 +219,12 @@ def _started_by(recovery: pb.Recovery) -> str:
 
 
 def _write_block_line(recovery: pb.Recovery) -> list[Line]:
-    if not recovery.HasField("write_block"):
-        return []
-    return [line(strong("write block"), f" {duration_text(recovery.write_block)} without a writable primary")]
+    lines = []
+    if recovery.HasField("stall"):
+        lines.append(line(strong("stall"), f" {duration_text(recovery.stall)} in which applications could not commit"))
+    if recovery.HasField("write_block"):
+        lines.append(line(strong("write block"), f" {duration_text(recovery.write_block)} without a writable primary"))
+    return lines
 
 
 def _stop(stop: pb.Stop) -> Line:

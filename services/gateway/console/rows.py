@@ -159,7 +159,7 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         loss=loss,
         start=_milliseconds(record.register_time) or _milliseconds(recovery.start_time),
         end=_milliseconds(record.close_time) or _milliseconds(recovery.end_time),
-        blocked=recovery.write_block.ToMilliseconds() if recovery.HasField("write_block") else None,
+        blocked=(recovery.stall.ToMilliseconds() or recovery.write_block.ToMilliseconds() or None),
         takeover=_takeover_ms(recovery),
     )
 

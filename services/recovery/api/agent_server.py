@@ -131,7 +131,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         self._hosts: dict[InstanceKey, _Host] = {}
         self._keys_of: defaultdict[tuple[str, ...], dict[int, InstanceKey]] = defaultdict(dict)
         """The servers of each agent, by port. A server that is known by its address stays so after its death."""
-        self._epochs: dict[str, int] = {}
+        self._routes: dict[str, object] = {}
         self._publications = -1
         self._action_ids = itertools.count(1)
         self._streams: list[_Stream] = []
@@ -163,13 +163,13 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             stream.wake()
 
     def notice(self) -> None:
-        """Tell the agents of a cluster at once when its primary has changed: its virtual IP waits for that."""
+        """Tell the agents of a cluster at once of a new primary or a drain: its virtual IP waits for that."""
         state = self._node().state
         if state.publications == self._publications or not self._hosts:
             return
-        known, self._publications = self._epochs, state.publications
-        self._epochs = {cluster_id: primary.epoch for cluster_id, primary in state.primaries.items()}
-        for cluster_id, _ in sorted(self._epochs.items() - known.items()):
+        known, self._publications = self._routes, state.publications
+        self._routes = {cluster_id: (primary.epoch, primary.drain) for cluster_id, primary in state.primaries.items()}
+        for cluster_id in sorted(cluster_id for cluster_id, _ in self._routes.items() - known.items()):
             for member in state.snapshot.members(cluster_id):
                 if member.key in self._hosts:
                     self._hosts[member.key].stream.wake()
@@ -222,6 +222,8 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                 is_primary, of_primary = primary_key == key, self._hosts.get(primary_key)
                 assignment = pb.Assignment(cluster_id=primary.cluster_id, epoch=primary.epoch, is_primary=is_primary)
                 assignment.gate = _gate_to_proto(self._gate(server, host, is_primary=is_primary))
+                if is_primary and primary.drain is not None:
+                    assignment.drain_ms = max(0, (primary.drain.end_time - utc_now()) // timedelta(milliseconds=1))
                 if not is_primary and of_primary is not None and of_primary.report.rescue_port:
                     assignment.rescue_host = host_of(server, primary_key)
                     assignment.rescue_port = of_primary.report.rescue_port

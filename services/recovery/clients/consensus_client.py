@@ -31,6 +31,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
+from services.recovery.core.procedures.switchover import drain_length
 from services.recovery.messages.convert import (
     lease_from_proto,
     members_to_proto,
@@ -122,6 +123,7 @@ class ConsensusClient:
             step=records[0],
             more_steps=records[1:],
             recovery_data=_data(recovery),
+            drain=duration_to_proto(drain_length(recovery, steps)),
             notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.RecordStep(request, **_within()))

@@ -445,4 +445,4 @@ def _age(record: Record) -> tuple[datetime, str]:
 
 def _announced(primary: PublishedPrimary) -> object:
     """Return the part of a record that publishers announce; a change of members alone must not wake them."""
-    return primary.alias, primary.endpoint, primary.server_uuid, primary.epoch, primary.log_index
+    return primary.alias, primary.endpoint, primary.server_uuid, primary.epoch, primary.log_index, primary.drain

@@ -14,6 +14,7 @@ from typing import ClassVar, Final, Self
 
 import msgspec
 
+from services.shared.mysql.application_sessions import kill_idle
 from services.shared.mysql.change_source import LATER, ChannelConfig, change_channel, change_source, position_options
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -681,6 +682,19 @@ class Kill(Operation, frozen=True):
         return (f"{'KILL' if self.whole_session else 'KILL QUERY'} {self.connection_id:d}",)
 
 
+class KillIdle(Operation, frozen=True):
+    """Kills sessions, each only if it has received no command since it was read. The server checks that itself.
+
+    Attributes:
+        sessions: The connection ID of each, and its `ApplicationSession.activity`.
+    """
+
+    sessions: tuple[tuple[int, int], ...]
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return kill_idle(dialect, self.sessions)
+
+
 class PurgeBinaryLogs(Operation, frozen=True):
     """Deletes the binary logs before one."""
 
@@ -746,6 +760,14 @@ class Wait(Operation, frozen=True, kw_only=True):
     def goal(self) -> str:
         """The state, as the words after "until it"."""
         raise NotImplementedError
+
+
+class WaitForClients(Wait, frozen=True):
+    """Announces a drain, and ends each session of applications between two transactions. Its timeout fails nothing."""
+
+    @property
+    def goal(self) -> str:
+        return "has closed each application session between two transactions"
 
 
 class WaitForReplication(Wait, frozen=True):

@@ -66,34 +66,46 @@ class WantedHostgroup:
     Attributes:
         statuses: The status of each server that may be listed; only those that are `ONLINE` are added.
         writer: The writer hostgroup of the same cluster, if this one is for readers.
+        is_transient: A failover or a drain will end this state, so it is not saved to disk.
+        only_resumes: Only end an expired drain; the node may not know the current primary.
     """
 
     number: int
     statuses: Mapping[InstanceKey, str]
     writer: int | None = None
+    is_transient: bool = False
+    only_resumes: bool = False
 
     @property
     def online(self) -> set[InstanceKey]:
         return {server for server, status in self.statuses.items() if status == ONLINE}
 
 
-def wanted_writer(number: int, primary: InstanceKey, *, failed: bool = False) -> WantedHostgroup:
+def wanted_writer(
+    number: int, primary: InstanceKey, *, failed: bool = False, draining: bool = False
+) -> WantedHostgroup:
     """Return the writer hostgroup of a published primary; `failed`: a failover is replacing it."""
-    return WantedHostgroup(number, {primary: OFFLINE_HARD if failed else ONLINE})
+    status = OFFLINE_HARD if failed else OFFLINE_SOFT if draining else ONLINE
+    return WantedHostgroup(number, {primary: status}, is_transient=status != ONLINE)
 
 
 def wanted_readers(
-    number: int, writer: WantedHostgroup, members: Iterable[InstanceKey], readable: Collection[InstanceKey]
+    number: int,
+    writer: WantedHostgroup,
+    members: Iterable[InstanceKey],
+    readable: Collection[InstanceKey],
+    *,
+    from_primary: bool = True,
 ) -> WantedHostgroup:
-    """Return the reader hostgroup: the readable replicas, or the primary while there is none.
+    """Return the reader hostgroup: the readable replicas, or with `from_primary` the primary while there is none.
 
     The other members stay listed, so that they keep the weights and limits that an operator gave them.
     """
     statuses = {member: ONLINE if member in readable else OFFLINE_SOFT for member in members}
     has_replica = any(replica not in writer.statuses for replica in readable)
     for primary, status in writer.statuses.items():
-        statuses[primary] = OFFLINE_SOFT if has_replica and status == ONLINE else status
-    return WantedHostgroup(number, statuses, writer.number)
+        statuses[primary] = OFFLINE_SOFT if (has_replica or not from_primary) and status == ONLINE else status
+    return WantedHostgroup(number, statuses, writer.number, writer.is_transient)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +132,8 @@ def changes(
     Raises:
         ValueError: The name of a server cannot be quoted safely.
     """
+    if wanted.only_resumes:
+        return _resumption(wanted, effective)
     if _is_correct(wanted, configured) and _is_correct(wanted, effective):
         return ()
     group = f"hostgroup_id = {wanted.number}"
@@ -131,8 +145,16 @@ def changes(
     ]
     listed = " OR ".join(f"({_condition(server)})" for server in wanted.statuses)
     statements += [f"DELETE FROM mysql_servers WHERE {group} AND NOT ({listed})", _LOAD]  # noqa: S608
-    # During a failover, the next correction must not wait for a disk.
-    return tuple(statements) if OFFLINE_HARD in wanted.statuses.values() else (*statements, _SAVE)
+    return tuple(statements) if wanted.is_transient else (*statements, _SAVE)
+
+
+def _resumption(wanted: WantedHostgroup, effective: Collection[ListedServer]) -> tuple[str, ...]:
+    """Return the statements that end a drain. They have no effect on a writer that was replaced, or has failed."""
+    (primary,) = wanted.statuses
+    if ListedServer(primary, OFFLINE_SOFT) not in effective:
+        return ()
+    row = f"hostgroup_id = {wanted.number} AND {_condition(primary)} AND status = {literal(OFFLINE_SOFT)}"
+    return f"UPDATE mysql_servers SET status = {literal(ONLINE)} WHERE {row}", _LOAD  # noqa: S608
 
 
 def _insertions(wanted: WantedHostgroup, server: InstanceKey) -> list[str]:

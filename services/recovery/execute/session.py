@@ -96,6 +96,23 @@ class Client:
     awaits_lock: bool
 
 
+class ApplicationSession(NamedTuple):
+    """What a session of an application is doing.
+
+    Attributes:
+        activity: Changes with each command that it receives.
+        is_busy: It runs a statement, or may have an open transaction.
+        age: Time in its present state, in whole seconds.
+        closes_itself: It belongs to one of primacy's clients, which close their connections during a drain.
+    """
+
+    id: int
+    activity: int
+    is_busy: bool
+    age: timedelta = timedelta()
+    closes_itself: bool = False
+
+
 class Applier(NamedTuple):
     """MySQL: the coordinator of a parallel applier that waits for the rest of a transaction.
 
@@ -568,6 +585,10 @@ class Session(ABC):
     @abstractmethod
     def clients(self, *, stalled: bool = False) -> list[Client]:
         """Return all other sessions; `stalled`: without using the disk."""
+
+    @abstractmethod
+    def application_activity(self) -> list[ApplicationSession]:
+        """Return the sessions of applications; none on a MySQL server without a performance schema."""
 
     @abstractmethod
     def wait_cause(self) -> WaitCause | None:

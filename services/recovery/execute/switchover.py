@@ -46,10 +46,12 @@ from services.recovery.core.operations import (
     SetReadOnly,
     StartReplica,
     Threads,
+    WaitForClients,
 )
 from services.recovery.core.positions import by_position, channel_from
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.execute.applier import catch_up_by_position, reaches
+from services.recovery.execute.client_drain import drain_clients
 from services.recovery.execute.fence import WATCH, fence, force_read_only, how_read_only, judged, pending_fences
 from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.replicas import await_connected, repoint, set_replica_side
@@ -336,7 +338,7 @@ def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
 
 
 def block(work: AnyWork) -> StepResult:
-    """Make a primary read-only. Sessions that block this for too long are killed.
+    """Drain the clients of a primary, and make it read-only. Sessions that block this for too long are killed.
 
     A commit that waits for an acknowledgement blocks it too, and is released last: see `force_read_only`.
     """
@@ -350,6 +352,11 @@ def block(work: AnyWork) -> StepResult:
         return StepResult(work.number, StepState.SKIPPED, behind)
     work.session.take(work.guard)
     _note_privileged_clients(work)
+    waits = () if state.read_only else work.command.step.operations_of(WaitForClients)
+    try:
+        drained = [drain_clients(work, wait.timeout) for wait in waits]
+    except GivenUp as given_up:
+        return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
     began = monotonic_s()
     if mariadb:
         block_every_account(work)
@@ -358,7 +365,7 @@ def block(work: AnyWork) -> StepResult:
         outcome = f"read-only; application sessions closed: {force_read_only(work, work.limits.block_wait)}"
     position = work.read().executed_gtid_set
     since = timedelta(seconds=monotonic_s() - began)
-    return BlockResult(work.number, StepState.DONE, outcome, gtid_set=position, since=since)
+    return BlockResult(work.number, StepState.DONE, "; ".join((*drained, outcome)), gtid_set=position, since=since)
 
 
 def _why_not_yet(work: AnyWork) -> str:

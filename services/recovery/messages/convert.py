@@ -26,7 +26,14 @@ from services.recovery.core.change.outcome import has_no_effect, last_attempt
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
-from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState, PublishedPrimary
+from services.recovery.core.model.finding import (
+    BlockedFinding,
+    ConsensusLeader,
+    Drain,
+    Finding,
+    GateState,
+    PublishedPrimary,
+)
 from services.recovery.core.model.member import Member, Pause
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
@@ -254,6 +261,7 @@ _PHASES: Final = {
 
 _interruption_from_proto = mapping(StoredInterruption, journal_pb2.Stop)[1]
 _acknowledgement_from_proto = mapping(Acknowledgement, journal_pb2.Acknowledgement, without=("log_index",))[1]
+mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
     PublishedPrimary,
     primary_pb2.Primary,

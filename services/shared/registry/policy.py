@@ -95,6 +95,8 @@ class Policy:
     verify_replication_filters: bool = _field(False, "Refuse a source with filters for a replica without any.")
     co_primary_must_promote_other: bool = _field(True, "Of two co-primaries, promote the other one or none.")
     reasonable_maintenance_lag: timedelta = _field(timedelta(seconds=20), "Maximum lag of a switchover's target.")
+    client_drain_timeout: timedelta = _field(timedelta(seconds=1), "Wait of a switchover for open transactions.")
+    read_from_primary: bool = _field(True, "Route reads to the primary while no replica is fit for them.")
     move_events: bool = _field(True, "Enable the scheduled events of the old primary on the new one.")
     detach_lost_replicas: bool = _field(True, "Keep lost replicas from connecting to the former primary.")
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
@@ -127,7 +129,9 @@ _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "wi
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
 _SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
 """Anything shorter would let a single slow probe decide."""
-_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout")
+_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout")
+_LONGEST_CLIENT_DRAIN: Final = timedelta(seconds=5)
+"""Applications wait for this long, and the hold of the step that blocks writes must cover it."""
 _MAX_OBSERVERS: Final = 7
 _LONGEST_TIMEOUT: Final = timedelta(days=366)
 
@@ -189,6 +193,8 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
             yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_LONGEST_TIMEOUT)}"
         elif isinstance(value, timedelta) and value <= timedelta() and (value or name not in _MAY_BE_ZERO):
             yield name, "must be longer than 0"
+    if stored.client_drain_timeout.ToNanoseconds() / 1e9 > _LONGEST_CLIENT_DRAIN.total_seconds():
+        yield "client_drain_timeout", f"is longer than {value_text(_LONGEST_CLIENT_DRAIN)}"
     if stored.HasField("min_observers") and not 1 <= stored.min_observers <= _MAX_OBSERVERS:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
     for pattern in stored.promotion_ignore_hosts:

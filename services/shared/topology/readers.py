@@ -33,6 +33,15 @@ def problem_of(replica: topology_pb2.Instance, max_lag: timedelta) -> str:
     return ""
 
 
+def lag_of(replica: topology_pb2.Instance) -> timedelta | None:
+    """Return how old the data of a replica was when it was read, also in downtime; None = not known."""
+    if not is_replica(replica) or not (replica.reading.last_check_valid or replica.reading.outdated):
+        return None
+    lags = [_lag(channel) for channel in replica.channels if channel.sql_state == topology_pb2.THREAD_STATE_ON]
+    known = [lag for lag in lags if lag is not None]
+    return max(known) if len(known) == len(replica.channels) else None
+
+
 def _lag(channel: topology_pb2.ReplicationChannel) -> timedelta | None:
     """Return how old the data may be; None = not known.
 

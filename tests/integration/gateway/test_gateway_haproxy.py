@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
@@ -119,6 +120,39 @@ async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_anoth
         await site.writer.stays_on(None, 0.3)
         node.publish(new, 2)
         await site.writer.moves_to(new)
+
+
+async def test_new_connections_wait_during_a_drain_until_a_new_primary_or_the_deadline() -> None:
+    async with _site() as site:
+        old, new, _ = site.servers
+
+        async def held_connection() -> asyncio.Task[int | None] | None:
+            await site.writer.close()
+            attempt = asyncio.create_task(site.writer.reaches())
+            return None if (await asyncio.wait([attempt], timeout=0.5))[0] else attempt
+
+        for node in site.nodes:
+            node.drain(5, timedelta(seconds=4))
+        attempt = await eventually(held_connection, within=20)
+        assert attempt is not None
+        assert await attempt == old
+
+        for node in site.nodes:
+            node.drain(6, timedelta(seconds=10))
+        attempt = await eventually(held_connection, within=20)
+        assert attempt is not None
+        site.nodes[0].publish(new, 2)
+        assert await attempt == new
+
+
+async def test_readers_leave_a_replica_whose_data_has_become_too_old_for_the_primary() -> None:
+    async with _site() as site:
+        primary, replica, _ = site.servers
+        await site.reader.moves_to(replica)
+        for node in site.nodes:
+            node.unreachable.add(replica)
+        await site.reader.stays_on(replica, 2)
+        await site.reader.moves_to(primary)
 
 
 async def test_added_replica_is_promoted_and_stays_the_primary_through_restarts_and_older_epochs() -> None:

@@ -56,6 +56,7 @@ class Session:
         awaits_commits: Its request for the global read lock, or for `read_only`, waits for running commits.
         has_executor_lock: It holds the named lock of recovery's executors.
         on_end: Called when the server ends it.
+        activity: Number of statements that it has received; `is_executing` while one runs.
     """
 
     server: Server
@@ -71,6 +72,8 @@ class Session:
     awaits_commits: bool = False
     has_executor_lock: bool = False
     is_killed: bool = False
+    activity: int = 0
+    is_executing: bool = False
 
     def __post_init__(self) -> None:
         self.id = next(self.server.connection_ids)
@@ -110,9 +113,11 @@ class Session:
                 outcome.append(await statement())
             except MysqlError as error:
                 outcome.append(error)
+            self.is_executing = False
             world.changed()
 
         await self._arrive(timeout_s, at_process=False)
+        self.activity, self.is_executing = self.activity + 1, True
         server.spawn(run())
         answered = await world.until(
             lambda: (outcome or not self.is_open) and self._is_linked, deadline_s - world.now_s

@@ -31,6 +31,18 @@ class ForgottenMember(Struct, frozen=True, array_like=True):
     forget_ms: int
 
 
+class Drain(Struct, frozen=True, array_like=True):
+    """A switchover asks clients to wait, for `length_ms` up to `end_ms` (T4), from the entry `log_index` on."""
+
+    log_index: int
+    end_ms: int
+    length_ms: int
+
+    def remaining_ms(self, now_ms: int) -> int:
+        """Return the time that is left; a clock that is behind the leader's never makes it exceed the length."""
+        return max(0, min(self.end_ms - now_ms, self.length_ms))
+
+
 class ClusterRecord(Struct, frozen=True, array_like=True):
     """What is stored about a cluster beside its primary.
 
@@ -39,6 +51,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         members: By endpoint. Empty: the cluster was forgotten.
         partner: Server UUID of the declared co-primary; empty = none.
         forgotten: Oldest first, at most `MAX_FORGOTTEN`.
+        drain: Removed by a new primary and by the end of its recovery; it may have expired before.
     """
 
     cluster_id: str
@@ -47,6 +60,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     pause: Pause | None = None
     partner: str = ""
     forgotten: tuple[ForgottenMember, ...] = ()
+    drain: Drain | None = None
 
     @property
     def primary_uuid(self) -> str:
@@ -57,7 +71,8 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
 
     def restored(self) -> ClusterRecord:
         """Return what remains of the record in an outdated copy of the state."""
-        return replace(self, members=tuple(member for member in self.members if member.role in _KEPT_BY_RESTORE))
+        members = tuple(member for member in self.members if member.role in _KEPT_BY_RESTORE)
+        return replace(self, members=members, drain=None)
 
 
 class ClusterRecords:
@@ -90,6 +105,13 @@ class ClusterRecords:
         if not notes or cluster_id not in self._records:
             return ()
         return self._store(index, self._with_notes(self._records[cluster_id], notes))
+
+    def drain(self, index: int, now_ms: int, cluster_id: str, length_ms: int) -> tuple[Change, ...]:
+        """Begin the drain of a cluster that has a record, or end it with a length of 0."""
+        if cluster_id not in self._records:
+            return ()
+        drain = Drain(index, now_ms + length_ms, length_ms) if length_ms else None
+        return self._store(index, replace(self._records[cluster_id], drain=drain))
 
     def end_back_off(self, index: int, cluster_id: str, endpoint: str) -> tuple[Change, ...]:
         """Let automatic procedures for the member at an endpoint start again at once."""
@@ -133,7 +155,7 @@ class ClusterRecords:
             if record.partner == primary.server_uuid:
                 record = replace(record, partner=record.primary_uuid)
         record = self._with_notes(replace(record, members=tuple(members.values())), notes)
-        return self._store(index, record, always=new_epoch)
+        return self._store(index, replace(record, drain=None) if new_epoch else record, always=new_epoch)
 
     def _may_note(self, cluster_id: str, server_uuid: str) -> bool:
         """Return whether a server has an identity, and is not the primary of another cluster."""

@@ -256,13 +256,18 @@ class AdoptRecovery(LogCommand, frozen=True):
 
 
 class RecordSteps(LogCommand, frozen=True):
-    """Write steps of a recovery, all or none (F6). Empty `recovery_data` leaves the data of the record unchanged."""
+    """Write steps of a recovery, all or none (F6). Empty `recovery_data` leaves the data of the record unchanged.
+
+    Attributes:
+        drain_ms: Begins a drain of the cluster with this length; 0 ends it, None changes nothing.
+    """
 
     recovery_id: str
     fencing_token: int
     steps: tuple[StepWrite, ...]
     recovery_data: bytes
     notes: tuple[ClusterMember, ...] = ()
+    drain_ms: int | None = None
 
 
 class CloseRecovery(LogCommand, frozen=True):

@@ -114,8 +114,8 @@ class PrimaryDirectory:
         """Return all primaries, by alias and cluster id."""
         return tuple(sorted(self._primaries.values(), key=lambda primary: (primary.alias, primary.cluster_id)))
 
-    def note_name(self, cluster_id: str, index: int) -> None:
-        """Record that a cluster was renamed, which changes the reported entry."""
+    def note_change(self, cluster_id: str, index: int) -> None:
+        """Record that a cluster was renamed, or that its drain began or ended: both change the reported entry."""
         if cluster_id in self._primaries:
             self._changes.note(cluster_id, index)
 

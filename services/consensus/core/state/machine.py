@@ -251,7 +251,7 @@ class Machine:
     def _effect(self, index: int, now_ms: int, command: RegistryCommand) -> tuple[tuple[Change, ...], StoredAnswer]:
         changes, answer = self.registry.write(index, now_ms, command)
         if changes and command.kind == "cluster_name":
-            self.directory.note_name(command.key, index)
+            self.directory.note_change(command.key, index)
         return changes, answer
 
     def _write_under_lease(
@@ -279,9 +279,19 @@ class Machine:
                 version = self.clusters.get(command.cluster_id).version
                 return self.clusters.update(index, now_ms, command), version
         # A refused or repeated write changes no rows, and must not change a role either.
-        if changes and command.notes and (recovery := self.journal.get(command.recovery_id)) is not None:
+        if changes and (recovery := self.journal.get(command.recovery_id)) is not None:
             changes += self.clusters.note(index, recovery.cluster_id, command.notes)
+            if not recovery.is_open:
+                changes += self._drain(index, now_ms, recovery.cluster_id, 0)
+            elif isinstance(command, RecordSteps) and command.drain_ms is not None:
+                changes += self._drain(index, now_ms, recovery.cluster_id, command.drain_ms)
         return changes, result
+
+    def _drain(self, index: int, now_ms: int, cluster_id: str, length_ms: int) -> tuple[Change, ...]:
+        changes = self.clusters.drain(index, now_ms, cluster_id, length_ms)
+        if changes:
+            self.directory.note_change(cluster_id, index)
+        return changes
 
     def _outdated(self, command: RegisterRecovery) -> EpochChanged | RecordChanged | None:
         primary = self.directory.get(command.cluster_id)

@@ -122,6 +122,14 @@ class ReplacedPrimary:
 
 
 @dataclass(frozen=True, slots=True)
+class Drain:
+    """A switchover asks clients to wait, at most until `end_time` on the clock of the leader that began it."""
+
+    log_index: int
+    end_time: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class PublishedPrimary:
     """The record of a cluster: its primary and its members; fields as in `Primary` and `ClusterRecord` of the protos.
 
@@ -147,6 +155,7 @@ class PublishedPrimary:
     pause: Pause | None = None
     partner: str = ""
     forgotten: frozenset[str] = frozenset()
+    drain: Drain | None = None
 
     def member(self, server_uuid: str) -> Member | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)
@@ -155,6 +164,9 @@ class PublishedPrimary:
     def is_forgotten(self) -> bool:
         """Whether an operator has forgotten the whole cluster, which then counts as not published."""
         return self.server_uuid in self.forgotten and not self.members
+
+    def is_draining(self, now: datetime) -> bool:
+        return self.drain is not None and now < self.drain.end_time
 
     def is_paused(self, now: datetime) -> bool:
         return self.pause is not None and self.pause.is_active(now)

@@ -157,6 +157,7 @@ class Recovery:
     semi_sync_source: SemiSyncSource | None = None
     terms: Terms | None = None
     write_block: timedelta | None = None
+    stall: timedelta | None = None
     cancelled_by: str = ""
     acknowledgement: Acknowledgement | None = None
     description: str = ""

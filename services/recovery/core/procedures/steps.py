@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from itertools import chain
 
 from services.recovery.core import sequences
@@ -25,6 +26,7 @@ from services.recovery.core.operations import (
     StartReplica,
     StartRescue,
     Threads,
+    WaitForClients,
     dialect_of,
     undo_of,
 )
@@ -93,13 +95,14 @@ def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[St
     return tuple(Step(0, StepKind.PREFLIGHT, server.key) for server in (primary, *replicas))
 
 
-def block_step(primary: Instance) -> Step:
+def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:
     """Return the step that blocks writes. If sessions obstruct it, it becomes a fence, so it has the undo of one."""
     fence = sequences.make_read_only(primary)
     undo = undo_of(fence, SetReadOnly(False).apply(primary))
+    drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
     if dialect_of(primary).mariadb:
-        return step_on(primary, StepKind.BLOCK, (SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
-    return step_on(primary, StepKind.BLOCK, (SetReadOnly(True),), undo=undo)
+        return step_on(primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
+    return step_on(primary, StepKind.BLOCK, (*drain, SetReadOnly(True)), undo=undo)
 
 
 def demote_step(primary: Instance, target: Instance) -> Step:

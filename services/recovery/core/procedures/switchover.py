@@ -3,20 +3,25 @@
     preflight -> choose -> demote + catch up -> block -> catch up -> promote -> publish -> re-point -> verify
 
 The siblings are re-pointed after the promotion, so everything before it can be rolled back. While writes are blocked,
-there is one wait for the journal, before the promotion.
+there is one wait for the journal, before the promotion. The intent of the block announces a drain in the directory, so
+that clients wait for the new primary instead of failing.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import Final
 
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import loss_veto, veto, why_banned, why_broken, why_no_source
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.commands import ApplierResult, BlockResult, PreflightResult, PromoteResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
-from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.operations import SetSemiSync, WaitForClients
 from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.procedures.failover import why_no_primary
 from services.recovery.core.procedures.promotion import (
@@ -41,6 +46,8 @@ NO_LOSS = Loss(
     "",
     "the primary is made read-only first, and is replaced only by a replica with all its transactions",
 )
+_HELD_AFTER_DRAIN: Final = timedelta(seconds=5)
+"""How much longer clients wait for the new primary. It covers an election, and the default of `write_block`."""
 
 
 def switchover(run: Run) -> Procedure[None]:
@@ -49,8 +56,23 @@ def switchover(run: Run) -> Procedure[None]:
         promoted = yield from with_rollback(run, _hand_over(run))
     except Abort:
         _record_write_block(run, None, run.now)
+        _record_stall(run, run.now)
         raise
     yield from complete_promotion(run, promoted)
+    _record_stall(run, _commit_time(run))
+
+
+def drain_length(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:
+    """Return for how long the journal entry with these steps asks clients to wait: zero = no longer, None = as before.
+
+    A publication ends a drain by itself. A rollback ends it here, because hooks can keep the record open for long.
+    """
+    if recovery.kind is not RecoveryKind.SWITCHOVER:
+        return None
+    if recovery.state is not RecoveryState.RUNNING:
+        return timedelta()
+    waits = (wait for step in steps if step.state is StepState.RUNNING for wait in step.operations_of(WaitForClients))
+    return next((wait.timeout + _HELD_AFTER_DRAIN for wait in waits), None)
 
 
 def _hand_over(run: Run) -> Procedure[StepResult]:
@@ -76,8 +98,9 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
                 if not result.done:
                     raise Abort(f"nothing was blocked: {step.kind.value} at {step.instance} failed: {result.error}")
 
-        # 3. Block writes, if the target still keeps up. Only the first attempt saw the original state of the primary.
-        block, earlier = block_step(primary), run.recovery.last_step(StepKind.BLOCK)
+        # 3. Drain the clients and block writes, if the target still keeps up. Only the first attempt saw the original
+        # state of the primary.
+        block, earlier = block_step(primary, run.policy.client_drain_timeout), run.recovery.last_step(StepKind.BLOCK)
         blocked = yield from execute(replace(block, undo=earlier.undo) if earlier else block, then=[catch_up])
         if blocked.state is StepState.SKIPPED:
             raise Abort(f"nothing was blocked: {blocked.outcome}")
@@ -149,6 +172,34 @@ def _record_write_block(run: Run, since: datetime | None, until: datetime) -> No
     )
     if since := since or next((step.start_time for step in blocks), None):
         run.update(write_block=until - since)
+
+
+def _record_stall(run: Run, until: datetime) -> None:
+    """Record how long applications could not commit, from the first step that drained them or blocked writes."""
+    blocks = (step for step in run.recovery.steps if step.kind is StepKind.BLOCK)
+    noticed = (step for step in blocks if step.operations_of(WaitForClients) or step.state is not StepState.SKIPPED)
+    if since := next((step.start_time for step in noticed), None):
+        run.update(stall=until - since)
+
+
+def _commit_time(run: Run) -> datetime:
+    """Return when the new primary was published, and had the replicas that its commits wait for."""
+    recovery = run.recovery
+    publish, promote = recovery.last_step(StepKind.PUBLISH), recovery.last_step(StepKind.PROMOTE)
+    assert publish is not None
+    assert promote is not None
+    published = publish.end_time or run.now
+    waits = promote.operations_of(SetSemiSync)
+    count = next((wait.replica_count or 1 for wait in waits if wait.source), 0)
+    connected = sorted(
+        step.end_time
+        for step in recovery.steps
+        if (step.kind, step.state, step.source) == (StepKind.REPOINT, StepState.DONE, None)
+        and step.instance is not None
+        and step.end_time is not None
+        and step.apply(run.server(step.instance)).semi_sync.replica_enabled
+    )
+    return run.now if len(connected) < count else max([published, *connected[:count]])
 
 
 def plan_switchover(situation: Situation) -> Plan:

@@ -51,6 +51,7 @@ class MysqlSession(SqlSession):
     has_half_transaction = queries.has_half_transaction
     has_read_all = queries.has_read_all
     clients = queries.clients
+    application_activity = queries.application_activity
     wait_cause = queries.wait_cause
     uncommitted = queries.uncommitted
     oldest_write = queries.oldest_write

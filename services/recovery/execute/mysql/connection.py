@@ -13,7 +13,14 @@ from itertools import product
 from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.operations import EnableEvent, Operation, PersistOptions, SetSemiSync, StartReplica
+from services.recovery.core.operations import (
+    EnableEvent,
+    KillIdle,
+    Operation,
+    PersistOptions,
+    SetSemiSync,
+    StartReplica,
+)
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.session import READ_TIMEOUT, Ahead, LockAttempt, Session
 from services.recovery.execute.waiting import RetryPolicy
@@ -151,6 +158,10 @@ class SqlSession(Session):
         statements = [Statement(sql, password if MASK in sql else None) for sql in operation.sql(self.dialect)]
         if isinstance(operation, SetSemiSync | PersistOptions):
             self._set_variables(statements, guard, bound, within, then_read)
+            return
+        if isinstance(operation, KillIdle):  # In one round trip: the server may be in another site.
+            rows_of(self._change(statements, guard, bound, within, then_read))
+            self.running = ""
             return
         for number, statement in enumerate(statements, start=1):
             rows_of(self._change([statement], guard, bound, within, then_read if number == len(statements) else ()))

@@ -25,8 +25,16 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.operations import StartReplica, Threads
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
-from services.recovery.execute.session import CLONE_PLUGIN, LOCK_WAIT_TIMEOUT, Ahead, Applier, Client, CloneHistory
-from services.shared.mysql import commit_waits, privileges
+from services.recovery.execute.session import (
+    CLONE_PLUGIN,
+    LOCK_WAIT_TIMEOUT,
+    Ahead,
+    ApplicationSession,
+    Applier,
+    Client,
+    CloneHistory,
+)
+from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
@@ -713,6 +721,28 @@ def _client(row: Row) -> Client:
         is_queued=row["state"] == _QUEUED,
         awaits_lock=row["state"] in (*_LOCKING, commit_waits.BACKUP_LOCK),
     )
+
+
+def application_activity(session: SqlSession) -> list[ApplicationSession]:
+    # Transactions are read last, so they are current for each session whose activity is still the same later.
+    rows, (status,), *others = session.query(
+        application_sessions.select_sessions(session.dialect),
+        application_sessions.INNODB_STATUS,
+        *([] if session.dialect.mariadb else [application_sessions.MYSQL_BUSY]),
+    )
+    transactions = application_sessions.in_transaction(str(status["Status"]))
+    busy = {int(row["id"]) for result in others for row in result} | (transactions or set())
+    return [
+        ApplicationSession(
+            client.id,
+            int(row["activity"] or 0),
+            is_busy=not client.is_idle or transactions is None or client.id in busy,
+            age=timedelta(seconds=int(row["age_s"] or 0)),
+            closes_itself=row["holder"] is not None,
+        )
+        for row in rows
+        if (client := _client(row)).is_application
+    ]
 
 
 def wait_cause(session: SqlSession) -> WaitCause | None:

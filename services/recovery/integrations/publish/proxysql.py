@@ -1,7 +1,7 @@
 """Keeps the writer and reader hostgroups of ProxySQL servers correct, through their admin interfaces.
 
-Only the node that leads does this: an isolated node may not know the current primary. Each ProxySQL server has its own
-thread, and no recovery waits for one.
+Only the node that leads does this: an isolated node may not know the current primary. The others only end a drain that
+has expired, since there may be no leader. Each ProxySQL server has its own thread, and no recovery waits for one.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import contextlib
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Final, NoReturn
 
@@ -29,6 +29,8 @@ from services.recovery.core.proxysql import (
     wanted_writer,
 )
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable, keep_correct
+from services.shared.registry.policy import Policy, effective_policy
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.convert import instance_to_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
@@ -70,12 +72,29 @@ def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroup
         record = node_state.open_record(primary.cluster_id)
         recovery = None if record is None else record.recovery
         replaced = recovery is not None and recovery.kind in _REPLACING and recovery.failed == primary.endpoint
-        writer = wanted_writer(hostgroups.writer, primary.endpoint, failed=replaced)
+        writer = wanted_writer(
+            hostgroups.writer, primary.endpoint, failed=replaced, draining=primary.is_draining(utc_now())
+        )
         writers.append(writer)
         if hostgroups.reader is not None and (members := node_state.snapshot.members(primary.cluster_id)):
             readable = {member.key for member in members if not problem_of(instance_to_proto(member), DEFAULT_MAX_LAG)}
-            readers.append(wanted_readers(hostgroups.reader, writer, (member.key for member in members), readable))
+            policy = effective_policy(node_state.registry.policies, Policy(), primary.cluster_id)
+            keys = (member.key for member in members)
+            readers.append(
+                wanted_readers(hostgroups.reader, writer, keys, readable, from_primary=policy.read_from_primary)
+            )
     return (*writers, *readers)
+
+
+def resumed_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> Sequence[WantedHostgroup]:
+    """Return the writer hostgroups whose drain has expired without an end in the log."""
+    drained = (primary for primary in node_state.primaries.values() if primary.drain is not None) if clusters else ()
+    return [
+        replace(wanted_writer(hostgroups.writer, primary.endpoint), only_resumes=True)
+        for primary in drained
+        for hostgroups in clusters
+        if hostgroups.cluster == primary.alias and not primary.is_draining(utc_now())
+    ]
 
 
 def hostgroups_version(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> object:
@@ -85,6 +104,7 @@ def hostgroups_version(node_state: NodeState, clusters: Sequence[ClusterHostgrou
     return (
         node_state.publications,
         [record.recovery.recovery_id for record in node_state.open_records()],
+        resumed_hostgroups(node_state, clusters),
         [node_state.version_of(primary.cluster_id) for primary in primaries if primary.alias in with_readers],
     )
 
@@ -169,7 +189,7 @@ class ProxysqlPublisher:
         """Create the publisher.
 
         Args:
-            hostgroups: Returns what the hostgroups should have; nothing while this node does not lead.
+            hostgroups: Returns what the hostgroups should have.
             version: Returns another value whenever `hostgroups` may have changed.
         """
         self._servers = servers

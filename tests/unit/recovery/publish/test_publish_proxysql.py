@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.finding import Drain, PublishedPrimary
 from services.recovery.core.proxysql import (
     ClusterHostgroups,
     ListedServer,
@@ -24,8 +24,10 @@ from services.recovery.integrations.publish.proxysql import (
     ProxysqlAccount,
     ProxysqlPublisher,
     ProxysqlServer,
+    resumed_hostgroups,
     wanted_hostgroups,
 )
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.proxysql_stand_in import ProxysqlStandIn, proxysql_stand_in
@@ -92,6 +94,23 @@ async def test_writer_follows_a_failover_on_each_server_and_drift_is_repaired() 
 def test_server_that_the_monitor_shunned_is_left_to_it() -> None:
     shunned = [ListedServer(DB1, "SHUNNED")]
     assert changes(wanted_writer(10, DB1), [ListedServer(DB1, "ONLINE")], shunned) == ()
+
+
+def test_any_node_ends_an_expired_drain_but_revives_no_failed_writer() -> None:
+    node_state, groups = NodeState(), [ClusterHostgroups("shop", 10)]
+
+    def drain(left: timedelta) -> None:
+        entry = PublishedPrimary("c1", "shop", DB1, "", 1, drain=Drain(7, utc_now() + left))
+        node_state.change_primaries([entry], first=True)
+
+    drain(timedelta(hours=1))
+    assert wanted_hostgroups(node_state, groups)[0].statuses == {DB1: "OFFLINE_SOFT"}
+    assert not resumed_hostgroups(node_state, groups)
+    drain(-timedelta(seconds=1))
+    assert wanted_hostgroups(node_state, groups)[0].online == {DB1}
+    (resumed,) = resumed_hostgroups(node_state, groups)
+    assert "SET status = 'ONLINE'" in changes(resumed, (), [ListedServer(DB1, "OFFLINE_SOFT")])[0]
+    assert changes(resumed, (), [ListedServer(DB1, "OFFLINE_HARD"), ListedServer(DB2, "OFFLINE_SOFT")]) == ()
 
 
 def test_hostile_name_is_not_quoted() -> None:

@@ -1,0 +1,71 @@
+"""The SQL that finds sessions between two transactions, and ends them without interrupting a statement. Pure.
+
+`information_schema.innodb_trx` is of no use for this: its cache is renewed only after 100 ms without a reader.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from services.shared.mysql.dialect import Dialect
+
+CLIENT_LOCK: Final = "primacy.client."
+"""primacy's clients take a lock with this name and their connection ID. They close their connections themselves."""
+INNODB_STATUS: Final = "SHOW ENGINE INNODB STATUS"
+MYSQL_BUSY: Final = (
+    "SELECT PROCESSLIST_ID AS id FROM performance_schema.threads WHERE PROCESSLIST_ID IS NOT NULL AND THREAD_ID IN ("
+    "SELECT THREAD_ID FROM performance_schema.events_transactions_current WHERE STATE = 'ACTIVE' UNION"
+    " SELECT OWNER_THREAD_ID FROM performance_schema.metadata_locks WHERE OBJECT_TYPE <> 'USER LEVEL LOCK')"
+)
+"""What InnoDB does not show: a transaction that has not used a table yet, and `LOCK TABLES`."""
+
+_MYSQL_ACTIVITY: Final = (
+    "(SELECT COALESCE(MAX(EVENT_ID), 0) FROM performance_schema.events_statements_current AS statements"
+    " WHERE statements.THREAD_ID = threads.THREAD_ID)"
+)
+_TRANSACTION: Final = re.compile(
+    r"^---TRANSACTION [^\n]*ACTIVE[^\n]*\n(?:[^-][^\n]*\n){0,4}?(?:MySQL|MariaDB) thread id (\d+)", re.MULTILINE
+)
+_TRUNCATED: Final = "... truncated..."
+
+
+def select_sessions(dialect: Dialect) -> str:
+    """Return the query for all sessions. `activity` changes with each command that one receives, also with a ping."""
+    if dialect.mariadb:
+        prefix, activity, table = "", "QUERY_ID", "information_schema.processlist"
+    else:
+        prefix, activity, table = "PROCESSLIST_", _MYSQL_ACTIVITY, "performance_schema.threads AS threads"
+    return (
+        f"SELECT {prefix}ID AS id, {prefix}USER AS user, {prefix}COMMAND AS command, {prefix}STATE AS state,"  # noqa: S608
+        f" {prefix}TIME AS age_s, {activity} AS activity, IS_USED_LOCK(CONCAT('{CLIENT_LOCK}', {prefix}ID)) AS holder,"
+        f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table} WHERE {prefix}USER IS NOT NULL"
+    )
+
+
+def in_transaction(innodb_status: str) -> set[int] | None:
+    """Return the sessions with an open transaction; None if the server has shortened the list."""
+    return None if _TRUNCATED in innodb_status else set(map(int, _TRANSACTION.findall(innodb_status)))
+
+
+def kill_idle(dialect: Dialect, sessions: Iterable[tuple[int, int]]) -> tuple[str, ...]:
+    """Return statements that kill sessions, given as ID and activity, unless their activity has changed."""
+    if dialect.mariadb:
+        pairs = ", ".join(f"({connection_id:d}, {activity:d})" for connection_id, activity in sessions)
+        idle = f"SELECT id FROM information_schema.processlist WHERE command = 'Sleep' AND (id, query_id) IN ({pairs})"  # noqa: S608
+        return (
+            "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094 BEGIN END;"
+            f" FOR found IN ({idle}) DO KILL found.id; END FOR; END",
+        )
+    return tuple(
+        statement
+        for connection_id, activity in sessions
+        for statement in (
+            f"SET @kill = IF(EXISTS (SELECT 1 FROM performance_schema.threads AS threads"  # noqa: S608
+            f" WHERE PROCESSLIST_ID = {connection_id:d} AND PROCESSLIST_COMMAND = 'Sleep'"
+            f" AND {_MYSQL_ACTIVITY} = {activity:d}), 'KILL {connection_id:d}', 'DO 0')",
+            "PREPARE kill_idle FROM @kill",
+            "EXECUTE kill_idle",
+        )
+    )
