@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.test_promises import THREE, run
@@ -43,7 +44,7 @@ def test_a_drain_outlives_neither_its_deadline_nor_its_switchover(victim: str, d
         if victim == "target":
             r1.kill()
         for node in [node for node in fleet.nodes if victim == "all nodes" or (victim == "leader" and node.leads)]:
-            node.kill()
+            node.kill((Service.CONSENSUS, Service.RECOVERY, Service.GATEWAY))
         if victim == "all nodes":
             await asyncio.sleep(_LONGEST_HOLD_S)
         else:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.dialect import Dialect, literal
 
 CLIENT_LOCK: Final = "primacy.client."
 """primacy's clients take a lock with this name and their connection ID. They close their connections themselves."""
@@ -39,7 +39,8 @@ def select_sessions(dialect: Dialect) -> str:
         prefix, activity, table = "PROCESSLIST_", _MYSQL_ACTIVITY, "performance_schema.threads AS threads"
     return (
         f"SELECT {prefix}ID AS id, {prefix}USER AS user, {prefix}COMMAND AS command, {prefix}STATE AS state,"  # noqa: S608
-        f" {prefix}TIME AS age_s, {activity} AS activity, IS_USED_LOCK(CONCAT('{CLIENT_LOCK}', {prefix}ID)) AS holder,"
+        f" {prefix}TIME AS age_s, {activity} AS activity,"
+        f" IS_USED_LOCK(CONCAT({literal(CLIENT_LOCK)}, {prefix}ID)) AS holder,"
         f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table} WHERE {prefix}USER IS NOT NULL"
     )
 
@@ -64,7 +65,7 @@ def kill_idle(dialect: Dialect, sessions: Iterable[tuple[int, int]]) -> tuple[st
         for statement in (
             f"SET @kill = IF(EXISTS (SELECT 1 FROM performance_schema.threads AS threads"  # noqa: S608
             f" WHERE PROCESSLIST_ID = {connection_id:d} AND PROCESSLIST_COMMAND = 'Sleep'"
-            f" AND {_MYSQL_ACTIVITY} = {activity:d}), 'KILL {connection_id:d}', 'DO 0')",
+            f" AND {_MYSQL_ACTIVITY} = {activity:d}), CONCAT('KILL ', {connection_id:d}), 'DO 0')",
             "PREPARE kill_idle FROM @kill",
             "EXECUTE kill_idle",
         )
