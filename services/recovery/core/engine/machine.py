@@ -595,9 +595,9 @@ class RecoveryMachine:
         recovery, is_promoted = self.recovery, self.run.is_done(StepKind.PROMOTE)
         if server.key == recovery.failed and recovery.kind is RecoveryKind.SWITCHOVER and is_promoted:
             # It was rightly writable when the switchover began, and discovery may not have read it since.
-            promote = recovery.last_step(StepKind.PROMOTE)
-            seen_time = instance_of(self.run.snapshot, server.key).reading.last_seen_time
-            return promote is None or promote.end_time is None or seen_time is None or seen_time > promote.end_time
+            promote, discovered = recovery.last_step(StepKind.PROMOTE), instance_of(self.run.snapshot, server.key)
+            promote_time, seen_time = promote.end_time if promote else None, discovered.reading.last_seen_time
+            return discovered.takes_writes and (promote_time is None or seen_time is None or seen_time > promote_time)
         if server.key == recovery.failed:
             return is_promoted or (bool(fences) and PROCEDURES[recovery.kind] is failover and not recovery.error)
         takes_part = any(step.instance == server.key and step not in fences for step in recovery.steps)
