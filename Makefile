@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate simulate-raft mutants chaos faults fuzz search release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench simulate simulate-raft mutants chaos faults fuzz search release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -166,6 +166,11 @@ examples: setup default-lab ## Build the programs in examples/ and run them thro
 	  typescript) npm ci --silent && ../../$(BIN)/buf generate && npx tsc ;; \
 	esac); done
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples $(LANGUAGES)
+
+pools: setup default-lab ## Run the Go connector, and HikariCP behind HAProxy, through switchovers; needs Go, Java and Maven
+	@cd clients/go && ../../$(BIN)/buf generate && go vet ./... && go build -o build/write ./cmd/write
+	@cd examples/hikari && mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=build
+	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples.pools
 
 bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites|planned [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000] [AGENT=1]
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms, sites or planned" >&2; exit 2; }

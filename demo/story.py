@@ -1,4 +1,4 @@
-"""The story: build, watch, kill, recover, count, heal."""
+"""The story: build, watch, kill, recover, count, heal, switch back."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ from services.ctl.text import Line, bad, columns, good, line, strong
 from services.ctl.views.recoveries import recovery_cells
 from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
-from services.shared.runtime.nodes import NodeAddress
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, Writer
+from tests.support.pooled_application import with_client
 
 TOPOLOGY: Final = "p -> r1 r2 r3"
 _CALL_TIMEOUT_S: Final = 3.0
@@ -86,6 +87,7 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
         proof = await prove(fleet, writer, successor)
         await _conclude(narrator, suite, fleet, proof)
         await _heal(narrator, suite, fleet)
+        await _switch_back(narrator, fleet, nodes, next(iter(_snapshot(before).clusters)))
 
 
 async def _require_strict_durability(narrator: Narrator, nodes: tuple[NodeAddress, ...], cluster_id: str) -> None:
@@ -150,6 +152,23 @@ async def _heal(narrator: Narrator, suite: Suite, fleet: Fleet) -> None:
     narrator.show(columns([recovery_cells(recovery)[1:4] for recovery in reversed(recoveries)]))
     narrator.show(topology_lines(_snapshot(await opinions(suite))))
     narrator.say(good("healed"), f": {summary}")
+
+
+async def _switch_back(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...], cluster_id: str) -> None:
+    """Return the primary role to the first server, under an application that uses primacy's client."""
+    narrator.stage(f"Switching back under load: primacy switchover CLUSTER --to {fleet.primary.endpoint}")
+    with with_client(fleet, cluster_id, [node.endpoint(Service.CONSENSUS) for node in nodes]) as application:
+        await run_command(nodes, "switchover", cluster_id, "--to", fleet.primary.endpoint, "--reason", "demo")
+        count = len(application.acknowledged)
+        await eventually(lambda: len(application.acknowledged) > count + 30, within=RECOVER_WITHIN_S)
+    error_count, lost_count = len(application.errors), len(await application.lost_rows(fleet.primary))
+    narrator.say(
+        f"{len(application.acknowledged)} transactions: ",
+        (bad if error_count or lost_count else good)(f"{error_count} errors, {lost_count} lost"),
+        f"; the longest pause was {application.longest_stall_ms:.0f} ms",
+    )
+    if lost_count:
+        raise StoryFailed(f"{lost_count} acknowledged writes are lost")
 
 
 def _snapshot(seen: list[NodeOpinion]) -> TopologySnapshot:

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from services.gateway import metrics
+from services.gateway import metrics, routers
 from services.gateway.authentication import Authentication, Unauthenticated, problem_of
 from services.gateway.console.console import FEED, Console
 from services.gateway.enrollment import Enrollments
@@ -72,6 +72,7 @@ class Gateway:
         self._methods = methods
         self._rpcs = Rpcs(calls, methods)
         self._routing = routing
+        self._routers = routers.Routers()
         self._orchestrator = orchestrator
         self._openapi = b""
         # More calls of one viewer would wait in the service, and those of nodes behind them.
@@ -107,6 +108,8 @@ class Gateway:
             shown = await self._authentication.credentials(request, scope["state"][CONNECTION])
             caller = self._authentication.caller(shown)
         except Unauthenticated as error:
+            if request.path.startswith(ROUTES) and error.status != 503:
+                self._routers.note_refusal(request, scope["state"][CONNECTION].client)
             return _refused(request, error.status, str(error))
         if request.path in self._methods:  # The service decides by the role.
             presented.set(shown)
@@ -122,7 +125,11 @@ class Gateway:
             presented.set(shown)
             return await self._orchestrator.answer(request, caller.name)
         if request.path.startswith(ROUTES):
-            return await self._routing.stream(request, lambda: self._reader(shown) is not None, receive, send)
+            with self._routers.following(request, scope["state"][CONNECTION].client):
+                return await self._routing.stream(request, lambda: self._reader(shown) is not None, receive, send)
+        if request.path == routers.PATH:
+            lines = (f"{name} {state}\n" for name, state in sorted(self._routers.states().items()))
+            return Response(200, "".join(lines).encode())
         response = await self._routing.answer(request)
         if response is not None:
             return response

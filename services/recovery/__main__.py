@@ -20,7 +20,7 @@ from primacy.recovery.v1 import (
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.lease_holder import LeaseChecks
-from services.recovery.clients.nodes import is_gateway_serving
+from services.recovery.clients.nodes import gateway_routers
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
@@ -157,7 +157,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         add_audit_record=lambda record: server.audit_trail.add(record),
         open_executor=open_executor,
         logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
-        gateway_serves=partial(is_gateway_serving, settings),
+        gateway_routers=partial(gateway_routers, settings),
         telemetry=telemetry,
         hooks=inputs.hooks,
         targets=inputs.targets,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -114,7 +114,7 @@ class RecoveryPorts:
         open_executor: Provides the executor for the lifetime of the service, from what the node knows and the pinned
             keys of servers.
         logins: Returns the checks of this node's accounts on the servers.
-        gateway_serves: Returns whether the gateway of this node is healthy.
+        gateway_routers: Returns the routers that the gateway of this node knows; None if it is not healthy.
         hooks: Returns the hooks that are configured now.
         targets: Returns the targets of notifications that are configured now.
     """
@@ -125,7 +125,7 @@ class RecoveryPorts:
     add_audit_record: Callable[[AuditRecord], None]
     open_executor: Callable[[NodeState, KeyPins], AbstractContextManager[Executor]]
     logins: Callable[[RecoveryNode, KeyPins], Logins]
-    gateway_serves: Callable[[], Awaitable[bool]]
+    gateway_routers: Callable[[], Awaitable[Mapping[str, str] | None]]
     telemetry: Telemetry
     hooks: Callable[[], Hooks]
     targets: Callable[[], tuple[Target, ...]]
@@ -246,7 +246,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             lambda: [*filter(None, proxies.errors.values()), *stores.errors],
             proxies.monitor_removals,
             ports.open_channel,
-            ports.gateway_serves,
+            ports.gateway_routers,
         )
         health = HealthMonitor(app, group.view)
         add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)

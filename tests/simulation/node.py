@@ -171,8 +171,8 @@ class Node:
     async def _run_recovery(self, process: Process) -> None:
         settings = _settings(RecoverySettings, self.site, has_hooks=True)
 
-        async def gateway_serves() -> bool:
-            return self.runs(Service.GATEWAY)
+        async def gateway_routers() -> Mapping[str, str] | None:
+            return {} if self.runs(Service.GATEWAY) else None
 
         ports = recovery.RecoveryPorts(
             open_channel=process.open_channel,
@@ -183,7 +183,7 @@ class Node:
                 ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
             ),
             logins=lambda node, _: _Logins(node),
-            gateway_serves=gateway_serves,
+            gateway_routers=gateway_routers,
             telemetry=Telemetry(settings, "recovery"),
             hooks=lambda: settings.hooks,
             targets=tuple,

@@ -38,8 +38,12 @@ async def haproxy(
     max_lag: Annotated[str, typer.Option(metavar="DURATION", help="Highest lag of a replica to read from.")] = "10s",
     site: Annotated[str, typer.Option(metavar="NAME", help="Read from the replicas in this site if any is fit.")] = "",
     state_file: Annotated[Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")] = STATE_FILE,
+    token_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="With TLS: where HAProxy reads its token (`primacy token create`)."),
+    ] = None,
     certificate: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="With TLS: certificate and key for HAProxy, in one PEM file.")
+        Path | None, typer.Option(metavar="FILE", help="Instead of a token: certificate and key, in one PEM file.")
     ] = None,
     ca_file: Annotated[
         Path | None, typer.Option(metavar="FILE", help="With TLS: certificate of the authority.")
@@ -55,13 +59,15 @@ async def haproxy(
         parse_host_port(listen)
     except ValueError as error:
         raise CtlError(str(error), Exit.USAGE) from None
-    if (certificate is None) is not (ca_file is None):
-        raise CtlError("--certificate and --ca-file must be used together", Exit.USAGE)
+    if (certificate is None and token_file is None) is not (ca_file is None):
+        raise CtlError("--ca-file and one of --token-file and --certificate must be used together", Exit.USAGE)
+    tls = "" if ca_file is None else f" ssl verify required ca-file {ca_file}"
     backends = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
     gateways = Gateways(
         tuple([node.endpoint(Service.GATEWAY) for node in await known_nodes(session.suite)]),
         relay_port,
-        "" if certificate is None else f" ssl verify required ca-file {ca_file} crt {certificate}",
+        tls if certificate is None else f"{tls} crt {certificate}",
+        token_file,
     )
     text = configuration(gateways, backends, listen, max_lag, state_file, site)
     print(json_line({"configuration": text}) if session.output is OutputFormat.JSON else text, end="")

@@ -23,11 +23,13 @@ class Gateways:
         endpoints: `host:port` of each.
         relay_port: Port on loopback through which the script reaches them.
         tls: Parameters of their servers for TLS, with a leading space; empty = without.
+        token_file: The file from which the script reads its token; None = it sends none.
     """
 
     endpoints: tuple[str, ...]
     relay_port: int
     tls: str = ""
+    token_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,7 @@ def configuration(
         clusters=shlex.quote(" ".join(names)),
         max_lag=quote(max_lag),
         site=f"\n    setenv PRIMACY_SITE {quote(site)}" if site else "",
+        token=f"\n    setenv PRIMACY_TOKEN_FILE {shlex.quote(str(gateways.token_file))}" if gateways.token_file else "",
         port=gateways.relay_port,
         state_file=shlex.quote(str(state_file)),
         script=SCRIPT,
@@ -86,7 +89,7 @@ _GENERAL: Final = """\
 global
     setenv PRIMACY_CLUSTERS {clusters}
     setenv PRIMACY_MAX_LAG {max_lag}{site}
-    setenv PRIMACY_RELAY_PORT {port}
+    setenv PRIMACY_RELAY_PORT {port}{token}
     # The last routes, for a start while no gateway responds. HAProxy must be able to create files in this directory.
     setenv PRIMACY_STATE_FILE {state_file}
     # The script must not be interrupted while it changes servers.

@@ -6,6 +6,7 @@
 
 local RELAY_PORT = assert(tonumber(os.getenv("PRIMACY_RELAY_PORT")), "generate haproxy.cfg with `primacy routing`")
 local STATE_FILE = os.getenv("PRIMACY_STATE_FILE")
+local TOKEN_FILE = os.getenv("PRIMACY_TOKEN_FILE")
 local START_S = 2 -- The saved routes may be old, so the gateways get this long to answer first.
 local SILENCE_S = 4 -- A gateway sends a line every second.
 local RETRY_MS = 500
@@ -196,6 +197,18 @@ local function is_finished()
     return true
 end
 
+-- The token is read for each stream, so a new one needs no reload.
+local function identification()
+    local headers = "Primacy-Router: " .. core.get_info().node .. "\r\n"
+    if TOKEN_FILE then
+        local file = assert(io.open(TOKEN_FILE))
+        local token = (file:read("a") or ""):match("primacy_%S+")
+        file:close()
+        headers = headers .. "Authorization: Bearer " .. assert(token, TOKEN_FILE .. " has no token") .. "\r\n"
+    end
+    return headers
+end
+
 -- Reads the stream of a gateway until it ends, and returns why it did.
 local function read_stream(socket, gateway, path)
     socket:settimeout(SILENCE_S)
@@ -203,7 +216,8 @@ local function read_stream(socket, gateway, path)
         return "the relay does not respond"
     end
     -- HTTP/1.0 has no chunks.
-    socket:send("GET " .. path .. " HTTP/1.0\r\nHost: localhost\r\nPrimacy-Gateway: " .. gateway .. "\r\n\r\n")
+    local headers = "Host: localhost\r\nPrimacy-Gateway: " .. gateway .. "\r\n" .. identification()
+    socket:send("GET " .. path .. " HTTP/1.0\r\n" .. headers .. "\r\n")
     local status = socket:receive("*l")
     if not (status and status:match("^HTTP/%S+ 200")) then
         return status or "no response"

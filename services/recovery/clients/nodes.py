@@ -67,7 +67,7 @@ class GroupWatch:
         router_errors: Callable[[], Sequence[str]],
         monitor_removals: Mapping[str, str],
         open_channel: OpenChannel,
-        gateway_serves: Callable[[], Awaitable[bool]],
+        gateway_routers: Callable[[], Awaitable[Mapping[str, str] | None]],
     ) -> None:
         self._settings = settings
         self._node = node
@@ -76,7 +76,8 @@ class GroupWatch:
         self._router_errors = router_errors
         self._monitor_removals = monitor_removals
         self._open_channel = open_channel
-        self._gateway_serves = gateway_serves
+        self._gateway_routers = gateway_routers
+        self._routers: Mapping[str, str] = {}
         self._version = version("primacy")
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._status: consensus_pb2.GetStatusResponse | None = None
@@ -119,6 +120,7 @@ class GroupWatch:
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,
             login_problems=self._logins.problems,
+            routers=self._routers,
             problems=[
                 *(group.service_down(node.name, service) for service in self._feeds.services_down),
                 *filter(None, [blindness]),
@@ -173,13 +175,14 @@ class GroupWatch:
         settings, name = self._settings, self._node.name
         discovery = discovery_pb2_grpc.DiscoveryServiceStub(self._channel(settings.discovery_endpoint))
         analysis = analysis_pb2_grpc.AnalysisServiceStub(self._channel(settings.analysis_endpoint))
-        probes, findings, gateway_serves, problems = await asyncio.gather(
+        probes, findings, routers, problems = await asyncio.gather(
             _or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
             _or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
-            self._gateway_serves(),
+            self._gateway_routers(),
             in_thread(self._file_problems),
         )
-        if not gateway_serves:
+        self._routers = routers or {}
+        if routers is None:
             problems.append(group.service_down(name, "gateway"))
         if probes is not None and probes.outdated_count:
             problems.append(group.overloaded(name))
@@ -208,10 +211,18 @@ async def _or_none(call: Awaitable[T]) -> T | None:
         return None
 
 
-async def is_gateway_serving(settings: RecoverySettings) -> bool:
-    """Return whether the gateway of this node is healthy; True if the node has none."""
+async def gateway_routers(settings: RecoverySettings) -> Mapping[str, str] | None:
+    """Return the state of each router that the gateway of this node knows; None if that gateway is not healthy."""
     if not settings.gateway_endpoint:
-        return True
+        return {}
+    if await _get(settings, "/health") is None:
+        return None
+    lines = (await _get(settings, "/routers") or "").splitlines()
+    return {name: state for name, _, state in (line.partition(" ") for line in lines)}
+
+
+async def _get(settings: RecoverySettings, path: str) -> str | None:
+    """Return the body of a response of the gateway; None unless its status is 200."""
     host, _, port = settings.gateway_endpoint.rpartition(":")
     try:
         context = None
@@ -222,10 +233,11 @@ async def is_gateway_serving(settings: RecoverySettings) -> bool:
         async with asyncio.timeout(_CALL_S):
             reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context)
             with closing(writer):
-                writer.write(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-                return (await reader.readline()).startswith(b"HTTP/1.1 200")
+                writer.write(f"GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())  # HTTP/1.0 has no chunks.
+                head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
+                return body if head.startswith("HTTP/1.1 200") else None
     except (OSError, ValueError):
-        return False
+        return None
 
 
 def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:

@@ -24,6 +24,7 @@ async def test_demo_promotes_a_replica_and_draws_it(tmp_path: Path) -> None:
     assert process.returncode == 0, text
     assert "0 lost" in text
     assert "healed" in text
+    assert "the longest pause was" in text
     assert "make playground" in text
     assert max(len(line) for line in text.splitlines()) <= 100
     assert starts_as_svg(picture)

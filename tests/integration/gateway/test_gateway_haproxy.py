@@ -227,3 +227,16 @@ async def test_process_before_a_reload_closes_its_sessions_on_a_former_primary_a
         site.nodes[0].publish(site.servers[1], 2)
         await site.writer.moves_to(site.servers[1])
         await eventually(lambda: not old_process.running, within=20)
+
+
+async def test_token_is_read_from_its_file_and_a_refused_router_is_known() -> None:
+    entry = ports_in_a_row(4)
+    async with RoutingNode([entry + 3]).behind_gateway() as port, AsyncExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-lab-")))
+        (directory / "token").write_text("primacy_unknown\n")
+        gateways = Gateways((f"{HOST}:{port}",), entry + 2, token_file=directory / "token")
+        cluster = RoutedCluster(CLUSTER, ((HOST, entry + 3),))
+        text = configuration(gateways, [cluster], f"{HOST}:{entry}", "10s", directory / "routes")
+        proxy = await stack.enter_async_context(HaProxy(text, directory))
+        await eventually(lambda: " 401 " in proxy.log, within=20, retry_on=OSError, message=lambda: proxy.log)
+        assert f"@{HOST} ".encode() in (await fetch(port, "/routers")).body

@@ -5,8 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
+from primacy.recovery.v1.node_report_pb2 import GetNodeReportRequest
+from primacy.recovery.v1.node_report_pb2_grpc import NodeReportServiceStub
 
 from benchmarks.planned import installed, measure, switch_over
+from services.shared.runtime.nodes import Service
+from tests.support.eventually import eventually
 from tests.support.lab import Flavor
 
 
@@ -15,6 +19,12 @@ async def test_primacys_client_does_not_notice_a_switchover(flavor: Flavor) -> N
     async with installed(flavor, node_count=1) as installation:
         await installation.suite.set_policy(client_drain_timeout=timedelta(seconds=5))  # The machine may be slow.
         metrics = await measure(installation, switch_over)
+        reports = NodeReportServiceStub(installation.suite.node(1).channel(Service.RECOVERY))
+
+        async def routers() -> list[str]:
+            return list((await reports.GetNodeReport(GetNodeReportRequest(), timeout=10)).report.routers.values())
+
+        assert await eventually(routers, within=60) == ["following"]
 
     assert metrics["python"]["application_errors"] == 0
     assert [client["lost_acknowledged_writes"] for client in metrics.values()] == [0, 0]

@@ -72,6 +72,24 @@ class GroupView:
         return self.reports[0] is self.local and not any(report.holds_lease for report in self.reports)
 
 
+def router_problems(reports: Sequence[NodeReport]) -> Iterator[Condition]:
+    """Yield a problem for each router that follows no gateway: it would keep sending writes to a former primary."""
+    for name in sorted({name for report in reports for name in report.routers}):
+        states = {report.routers.get(name) for report in reports}
+        if "following" in states:
+            continue
+        if "refused" in states:
+            evidence = f"the credential of the router {name} is refused, so it would not learn of a new primary"
+            yield not_ready(
+                "router-refused", evidence, "run `primacy token create haproxy`, and save the token in its --token-file"
+            )
+        else:
+            evidence = f"the router {name} has stopped following the nodes, so it would not learn of a new primary"
+            yield not_ready(
+                "router-silent", evidence, "see the log of HAProxy there; a retired router is forgotten after an hour"
+            )
+
+
 def router_chooses_writers(proxy: str, statements: str) -> Condition:
     """Return the problem of a ProxySQL server whose monitor fills hostgroups of primacy, until `statements` run."""
     evidence = (
@@ -136,6 +154,7 @@ def group_conditions(
         *_coverage_problems(view, cluster_ids),
         *_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
+        *router_problems(view.reports),
         *_silent_nodes(view),
         *_differences(view.reports),
     ]
