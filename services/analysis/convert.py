@@ -175,7 +175,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         observers=[_observer_to_proto(observer) for observer in finding.observation.observers],
         observers_waiting=finding.observation.waiting,
         recent_change_count=finding.recent_changes,
-        way_out=way_out(finding.kind),
+        way_out=way_out(finding.kind, finding.instance),
         remedy=remedy(finding.kind, finding.instance),
     )
 

@@ -306,7 +306,7 @@ def _as_json(finding: Finding) -> str:
         "instance_type": finding.instance_type.value,
         "recovery": recovery.name if recovery is not None else "",
         "registered": finding.kind.consequence.registered,
-        "way_out": way_out(finding.kind),
+        "way_out": way_out(finding.kind, finding.instance),
         "emergencies": [action.name for action in finding.kind.consequence.emergency],
         "downtimed": finding.downtimed,
         "replicas_downtimed": finding.replicas_downtimed,

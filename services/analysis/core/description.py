@@ -167,13 +167,13 @@ _RECONNECTED: Final = (
     f"or {_CUT_OFF}"
 )
 _ANY_REPLICA: Final = f"start one of its replicas, because no decision is possible without one; or {_CUT_OFF}"
-_REPLICATION: Final = "fix the error of each replica, then run `primacy replication start REPLICA`"
+_REPLICATION: Final = "repair each replica; `primacy findings {it}` shows its error and its remedy"
 _REPLICAS: Final = "start its replicas or add new ones"
 _SOURCE: Final = "start its source if it is down, else check the replication account and the network"
 _WAYS: Final[Mapping[FindingKind, str]] = {
     _K.NO_PROBLEM: "resolve the structure warnings by hand",
     _K.DEAD_PRIMARY_WITHOUT_REPLICAS: "start it again: it has no replica to promote",
-    _K.DEAD_PRIMARY_AND_REPLICAS: f"{_ANY_REPLICA}; or `primacy failover`, which promotes a server below them",
+    _K.DEAD_PRIMARY_AND_REPLICAS: _ANY_REPLICA + "; or `primacy failover {it}` promotes a server below them",
     _K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: _RECONNECTED,
     _K.PRIMARY_CANNOT_COMMIT: (
         "free space or repair its storage; a primary with a working replica is replaced after the stall timeout"
@@ -204,15 +204,15 @@ _WAYS: Final[Mapping[FindingKind, str]] = {
 
 def remedy(kind: FindingKind, instance: InstanceKey) -> str:
     """Return the command or action that resolves a finding."""
-    advice = way_out(kind)
+    advice = way_out(kind, instance)
     if advice:
         return advice
     return f"`primacy recover {instance}` starts its recovery; or `primacy blockers` shows why none starts"
 
 
-def way_out(kind: FindingKind) -> str:
+def way_out(kind: FindingKind, instance: InstanceKey) -> str:
     """Return what resolves a finding; empty if a recovery does."""
-    return _WAYS.get(kind, "")
+    return _WAYS.get(kind, "").format(it=instance)
 
 
 _RANKS: Final = {kind: 2 * number for number, kind in enumerate(NoticeKind)}

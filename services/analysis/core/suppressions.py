@@ -60,7 +60,7 @@ def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
     if not kind.actionable and not verdict.clean:
         recovery = kind.consequence.recovery
         reason = f"the recovery for {kind.value} is: {recovery.value}" if recovery else "no recovery exists for it"
-        yield Suppression(name="recovery", reason=reason, remedy=way_out(kind))
+        yield Suppression(name="recovery", reason=reason, remedy=way_out(kind, facts.instance))
     if not facts.read_before:
         remedy = "wait for a successful probe, or recover it by hand"
         yield Suppression(name="never_read", reason="it was never read: its role is not known", remedy=remedy)

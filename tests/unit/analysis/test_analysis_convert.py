@@ -103,7 +103,7 @@ def test_every_kind_has_its_message_value_and_the_name_users_know() -> None:
 
 @pytest.mark.parametrize("kind", [kind for kind in FindingKind if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
 def test_out_of_every_finding_leads_a_recovery_or_something_that_is_told(kind: FindingKind) -> None:
-    assert bool(way_out(kind)) != kind.actionable
+    assert bool(way_out(kind, InstanceKey("db0", 3306))) != kind.actionable
 
 
 @pytest.mark.parametrize("kind", FindingKind)

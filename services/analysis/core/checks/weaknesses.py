@@ -53,7 +53,7 @@ def partial_partition(view: ClusterView) -> Iterator[Seen]:
         fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()
         if fed:
             description = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
-            remedy = "check the network between this node and it; `primacy explain` on other nodes shows their findings"
+            remedy = f"check the network to it; `primacy explain {instance.key} --full` shows what other nodes find"
             yield Seen(instance.key, description, remedy)
 
 

@@ -97,13 +97,13 @@ def of_refusal(action: Action, plan: Plan) -> Closed:
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
     if plan.refusal is PlanRefusal.NOT_ENABLED:
-        return Closed(BlockerKind.POLICY, reason, "enable it with `primacy policy set`, or recover by hand")
+        return Closed(BlockerKind.POLICY, reason, "enable it in the policy (`primacy policy show`); or recover by hand")
     if action.kind is not None and action.kind.attaches:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, "remove the cause; it then returns automatically")
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
         remedy = "decide which server is the primary, and make the others read-only"
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, remedy)
-    remedy = "repair or add a replica, or change the policy; `primacy plan` shows why each replica is refused"
+    remedy = f"repair or add a replica, or change the policy; `primacy plan {action.server}` shows each replica"
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
 
 
