@@ -188,6 +188,9 @@ class Checker:
         since, self._applied_index = self._applied_index, machine.mark.applied_index
         for primary in machine.directory.changed_since(since):
             self._on_published(primary)
+        for cluster in self.clusters:
+            if machine.clusters.get(cluster.cluster_id).drain and not machine.journal.open_of(cluster.cluster_id):
+                self.violate(Violation.NOT_SETTLED, f"the drain of {cluster.name} outlives its switchover")
         for record in machine.journal.changed_since(since):
             self._record_count += 1
             if record.is_open:

@@ -65,6 +65,8 @@ def kill_idle(dialect: Dialect, sessions: Iterable[tuple[int, int]]) -> tuple[st
         for statement in (
             f"SET @kill = IF(EXISTS (SELECT 1 FROM performance_schema.threads AS threads"  # noqa: S608
             f" WHERE PROCESSLIST_ID = {connection_id:d} AND PROCESSLIST_COMMAND = 'Sleep'"
+            " AND NOT EXISTS (SELECT 1 FROM performance_schema.events_transactions_current AS transactions"
+            " WHERE transactions.THREAD_ID = threads.THREAD_ID AND transactions.STATE = 'ACTIVE')"
             f" AND {_MYSQL_ACTIVITY} = {activity:d}), CONCAT('KILL ', {connection_id:d}), 'DO 0')",
             "PREPARE kill_idle FROM @kill",
             "EXECUTE kill_idle",

@@ -1,0 +1,50 @@
+"""A drain closes a session only if it is outside a transaction, and has done nothing since it was read."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pymysql
+import pytest
+
+from services.recovery.execute.mysql.adapter import MysqlSession
+from services.shared.mysql.application_sessions import kill_idle
+from services.shared.mysql.connect import ConnectionSettings
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab
+from tests.support.recovery.lab_world import key_of
+
+
+@pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
+async def test_only_a_quiet_session_outside_a_transaction_is_closed(flavor: Flavor) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p", flavor=flavor)
+        server, account = fleet.primary, fleet.credentials.management
+        with contextlib.ExitStack() as stack:
+            connections = [stack.enter_context(server.connect(account=fleet.credentials.app)) for _ in range(4)]
+            quiet, pinged, reading, writing = connections
+            for connection, sql in (
+                (reading, "SELECT * FROM app.writes"),
+                (writing, "INSERT INTO app.writes VALUES (1, '')"),
+            ):
+                connection.begin()
+                connection.cursor().execute(sql)
+            session = stack.enter_context(
+                MysqlSession(key_of(server), ConnectionSettings(account.user, account.password))
+            )
+
+            def idle_sessions() -> list[tuple[int, int]]:
+                sessions = session.application_activity()
+                idle = [(one.id, one.activity) for one in sessions if not one.is_busy and one.id in ids]
+                assert sorted(number for number, _ in idle) == ids[:2]
+                return idle
+
+            ids = [connection.thread_id() for connection in connections]  # type: ignore[no-untyped-call]
+            idle = await eventually(idle_sessions, within=10)
+            pinged.ping(reconnect=False)
+            session.query(*kill_idle(session.dialect, idle))
+
+            for connection in (pinged, reading, writing):
+                connection.commit()
+            with pytest.raises(pymysql.err.OperationalError):
+                quiet.commit()
