@@ -70,6 +70,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "forget": "cluster:forget",
         "split": "cluster:split",
         "partner": "cluster:partner",
+        "upstream": "cluster:upstream",
         "name": "registry.items:name",
         "site": "registry.items:site",
         "tag": "registry.items:tag",

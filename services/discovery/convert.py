@@ -19,6 +19,7 @@ from services.shared.topology.convert import (
     instance_to_proto,
     key_from_proto,
     key_to_proto,
+    upstream_from_proto,
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -68,6 +69,13 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
         member_uuids=tuple(member.server_uuid.lower() for member in record.members),
         endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,
         forgotten=tuple(map(_forgotten_from_proto, record.forgotten)),
+        upstreams=tuple(map(upstream_from_proto, record.upstreams)),
+        member_endpoints=tuple(key_from_proto(member.endpoint) for member in record.members),
+        replica_uuids=tuple(
+            member.server_uuid.lower()
+            for member in record.members
+            if record.upstreams and member.role == member.ROLE_REPLICA
+        ),
     )
 
 

@@ -23,7 +23,7 @@ from services.recovery.clients.lease_holder import LeaseChecks
 from services.recovery.clients.nodes import gateway_routers
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
-from services.recovery.execute.accounts import Credentials, ReplicationAccount
+from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
@@ -99,6 +99,9 @@ def credentials(settings: RecoverySettings) -> Credentials:
         settings.mysql_replication_credentials_query,
         account(settings.mysql_replication_user, settings.mysql_replication_password_file),
         account(settings.mysql_clone_user, settings.mysql_clone_password_file),
+        upstream_password=UpstreamPasswords(
+            settings.mysql_password_file.parent if settings.mysql_password_file else settings.data_dir
+        ),
     )
 
 

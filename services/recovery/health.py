@@ -36,6 +36,7 @@ from services.shared.registry.observers import Observation, Observer, ObserverSt
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.watching import WatchEnded, Watchers
+from services.shared.topology.convert import upstream_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -272,6 +273,7 @@ class HealthMonitor:
         if published:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))
+            health.upstreams.extend(map(upstream_to_proto, published.upstreams))
         if (pause := state.pause_of(cluster_id, now)) is not None:
             health.pause.CopyFrom(pause_to_proto(pause))
         for key, report in reports.items():

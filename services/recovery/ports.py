@@ -19,7 +19,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
-from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.channel import BinlogPosition, Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -124,7 +124,12 @@ class Consensus(Protocol):
         """
 
     async def note_members(
-        self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
+        self,
+        fencing_token: int,
+        entry: PublishedPrimary,
+        notes: Sequence[Member],
+        removed: Sequence[str] = (),
+        upstreams: Sequence[Upstream] | None = None,
     ) -> PublishedPrimary:
         """Change the members of a cluster, unless its record is newer than `entry`; return the stored one either way.
 

@@ -46,6 +46,7 @@ class Cluster:
             and neither a record nor a person has given them up.
         destroyed: Rows of which a fault has destroyed every copy.
         strays: Members that primacy cannot know as such: they came back empty or under another address.
+        upstream: The cluster from which its primary imports.
     """
 
     world: World
@@ -59,6 +60,7 @@ class Cluster:
     owed: set[int] = field(default_factory=set)
     destroyed: set[int] = field(default_factory=set)
     strays: list[Server] = field(default_factory=list)
+    upstream: Cluster | None = None
 
     @property
     def published(self) -> Server | None:
@@ -84,6 +86,13 @@ class Cluster:
             return
         if not primary.runs or not primary.admits(Account.APPLICATION) or has_waiting_write(primary):
             yield f"{primary} commits no writes"
+        if self.upstream is not None and not primary.channel.replicates:
+            yield f"{primary} does not import"
+        elif self.upstream is not None:
+            due_s, writes = self.world.now_s - 2 * _LAG_S, self.upstream.writes
+            missing = (row for row in self.upstream.owed - primary.data.rows if writes[row].time_s < due_s)
+            if any(not is_report(row) for row in missing):  # A member with a filter may have been promoted.
+                yield f"{primary} lacks imported rows"
         for member in self.members:
             if member is not primary and (member not in self.strays or member.channel.replicates):
                 yield from self._defects_of(member, primary)

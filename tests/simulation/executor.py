@@ -11,6 +11,7 @@ from typing import Any, Final
 from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
@@ -31,7 +32,9 @@ class ModelExecutor(StepExecutor):
 
     def __init__(self, process: Process, state: NodeState, witness: Witness, connect_timeout: timedelta) -> None:
         connection = ConnectionSettings("primacy", "", connect_timeout=connect_timeout)
-        settings = ExecutorSettings(connection, servers=lambda: state.snapshot)
+        settings = ExecutorSettings(
+            connection, credentials=Credentials(upstream_password=str), servers=lambda: state.snapshot
+        )
         super().__init__(settings, _ModelAdapter(process, settings, witness))
 
     async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:

@@ -24,7 +24,7 @@ from tests.simulation.model.server import Origin, Server, Variables
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 from tests.simulation.node import REBUILD_HOOK, SITES, Installation, Node
-from tests.simulation.scenario import Scenario
+from tests.simulation.scenario import Imports, Scenario
 from tests.simulation.workstation import Workstation
 from tests.support.lab import parse_topology
 from tests.support.lab.topology import InstanceSpec
@@ -74,6 +74,8 @@ class Fleet:
         world.spawn(self.workstation.count_findings(self.checker.coverage))
         is_published = await world.until(lambda: all(cluster.cluster_id for cluster in self.clusters), _START_S)
         assert is_published, "a cluster was not published"
+        if scenario.imports is not Imports.NONE:
+            await self._start_import(*self.clusters)
         block_period = "--block-period 1s" if scenario.flaps else ""
         options = " ".join(filter(None, (scenario.policy.value, scenario.layout.fleet_policy, block_period)))
         await self.workstation.insist(f"policy set fleet {options}")
@@ -85,6 +87,14 @@ class Fleet:
             await asyncio.sleep(0.5)
             if all(self.checker.is_healthy(self.clusters[0], node) for node in self.nodes):
                 break
+
+    async def _start_import(self, cluster: Cluster, upstream: Cluster) -> None:
+        cluster.upstream, primary = upstream, cluster.rightful
+        self._replicate(primary, upstream.rightful, 0)
+        primary.data.channel_history = [(0.0, primary.data.channel)]
+        await asyncio.sleep(2)
+        if self.scenario.imports is Imports.ACCEPTED:
+            await self.workstation.insist(f"upstream accept {primary.key}")
 
     def _add_cluster(self, name: str, specs: tuple[InstanceSpec, ...]) -> None:
         servers = {spec.name: self.add_server(spec) for spec in specs}

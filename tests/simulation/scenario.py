@@ -95,6 +95,19 @@ _FREQUENT: Final = (
 """Actions that move or hide a role. Most faults of the product need one of them, so more seeds have them."""
 
 
+IMPORT_SEEDS: Final = range(1_000_000, 2_000_000)
+"""Rounds in which the primary imports from another cluster; their faults are those of any other seed."""
+_NOT_WITH_IMPORTS: Final = (Action.MOVE_TO_OTHER_CLUSTER, Action.SPLIT)
+
+
+class Imports(enum.Enum):
+    """Whether the primary has a channel from another cluster, and whether an operator has accepted it."""
+
+    NONE = enum.auto()
+    FOUND = enum.auto()
+    ACCEPTED = enum.auto()
+
+
 class Theme(enum.IntEnum):
     """What the rounds of a block of 1,000 seeds have in common. The blocks repeat in this order."""
 
@@ -153,10 +166,12 @@ class Scenario:
     wan_delay_s: float = 0.0
     last_pause_s: float = 15.0
     labels_query: str = ""
+    imports: Imports = Imports.NONE
 
     @property
     def has_other_cluster(self) -> bool:
-        return any(event.fault.action is Action.MOVE_TO_OTHER_CLUSTER for event in self.events)
+        is_moved = any(event.fault.action is Action.MOVE_TO_OTHER_CLUSTER for event in self.events)
+        return is_moved or self.imports is not Imports.NONE
 
     def without(self, index: int) -> Scenario:
         """Return it without one event; the later ones keep their times."""
@@ -178,6 +193,7 @@ class Scenario:
             f"co-primary {layout.co_primary}": layout.co_primary,
             f"newer version on {' '.join(self.upgraded)}": self.upgraded,
             f"filter on {' '.join(self.filtered)}": self.filtered,
+            f"import {self.imports.name.lower()}": self.imports is not Imports.NONE,
             "stock channels": layout.stock_channels,
             "unsynced": not layout.sync_binlog,
             "privileged clients": layout.privileged_clients,
@@ -191,6 +207,21 @@ class Scenario:
 
 def draw(seed: int) -> Scenario:
     """Return the scenario of a seed."""
+    scenario = _draw_with_theme(seed)
+    return _with_import(scenario, random.Random(f"import {seed}")) if seed in IMPORT_SEEDS else scenario
+
+
+def _with_import(scenario: Scenario, chance: random.Random) -> Scenario:
+    """The model has one channel and one GTID domain, so the primary is a MySQL server without a co-primary."""
+    return replace(
+        scenario,
+        layout=replace(scenario.layout, flavor=Flavor.MYSQL, co_primary=""),
+        events=tuple(event for event in scenario.events if event.fault.action not in _NOT_WITH_IMPORTS),
+        imports=Imports.ACCEPTED if chance.random() < 0.8 else Imports.FOUND,
+    )
+
+
+def _draw_with_theme(seed: int) -> Scenario:
     scenario, chance = _draw_freely(seed), random.Random(f"theme {seed}")
     match Theme.of(seed):
         case Theme.NONE:

@@ -33,6 +33,7 @@ from services.shared.topology.reading import Reading
 from services.shared.topology.server import ServerSettings, WaitCause
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.sources import with_sources
+from services.shared.topology.upstreams import with_upstreams
 from services.shared.topology.value import altered
 from tests.simulation.copies import Witness, copy_data
 from tests.simulation.model import rows, statements
@@ -307,7 +308,7 @@ class ModelSession(port.Session):
             reading=Reading(now, now, now, last_check_valid=True),
         )
         reading = altered(reading, read_only_write_time=continued_write_time(known, reading, now))
-        return with_sources(reading, self.servers())
+        return with_upstreams(with_sources(altered(reading, upstreams=()), self.servers()), self.servers())
 
     def read_settings(self, instance: Instance) -> Instance:
         if instance.channels and not self.dialect.mariadb:

@@ -89,6 +89,8 @@ def call_of(line: str) -> Call | None:
             return CLUSTERS, cluster_pb2.AdoptPrimaryRequest(instance=instance, accept_loss="--accept-loss" in options)
         case ["split", instance, "--name", name]:
             return CLUSTERS, cluster_pb2.SplitClusterRequest(instance=instance, alias=name)
+        case ["upstream", "accept", cluster]:
+            return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster)
         case ["downtime", "begin", instance]:
             return REGISTRY, registry_pb2.BeginDowntimeRequest(instance=instance, duration=Duration(seconds=3600))
         case ["downtime", "end", instance]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from tests.support.command_line import primacy
@@ -39,8 +39,8 @@ class Operator:
         await eventually(has_roles, within=60, message=lambda: f"{seen} != {expected}\n{self._suite.logs()}")
 
 
-def suite_of(fleet: Fleet, directory: Path) -> Suite:
-    """Return one node that has every server as a seed, and knows the replication account."""
+def suite_of(fleet: Fleet, directory: Path, seeds: Sequence[str] = ()) -> Suite:
+    """Return one node that has every server as a seed, unless some are named, and knows the replication account."""
     account = fleet.credentials.replication
     settings = {
         "PRIMACY_DISCOVERY_POLL": "1s",
@@ -48,7 +48,7 @@ def suite_of(fleet: Fleet, directory: Path) -> Suite:
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
     }
-    return Suite(fleet, directory / "suite", nodes=1, seeds=fleet.endpoints, settings=settings)
+    return Suite(fleet, directory / "suite", nodes=1, seeds=seeds or fleet.endpoints, settings=settings)
 
 
 async def named_shop(suite: Suite, fleet: Fleet) -> Operator:

@@ -212,6 +212,8 @@ class NoticeKind(enum.Enum):
     REPLICA_NOT_APPLYING = "a replica applies nothing"
     REPLICA_STRANDED = "a replica does not receive the transactions of the primary"
     REPLICA_LAGS = "a replica lags"
+    UPSTREAM_NOT_RUNNING = "the primary does not import from an upstream"
+    UPSTREAM_NOT_ACCEPTED = "an import would not move to a new primary"
     NOT_PROTECTED = "no replica may be promoted"
     ERRANT_TRANSACTIONS = "a server has transactions that its primary lacks"
     CAN_REJOIN = "a former primary does not replicate"

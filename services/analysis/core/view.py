@@ -32,6 +32,7 @@ from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.topology.upstreams import written_by
 
 _Index = TypeVar("_Index")
 _PLACE = attrgetter("place")
@@ -308,7 +309,8 @@ class ClusterView:
             return None
         if server.group is not None and server.group.state is GroupMemberState.ONLINE:
             return None  # It is ahead whenever it was read later: see `progress`.
-        return extra_of(server, primary)
+        extra = extra_of(server, primary)
+        return written_by(self.instances.values(), extra) if extra and self.cluster.upstreams else extra
 
     def feeds(self, key: InstanceKey) -> list[InstanceKey]:
         """Return the direct replicas that still receive from an instance, whatever their other channels do.

@@ -148,6 +148,11 @@ def update_from_proto(request: journal_pb2.UpdateClusterRequest) -> UpdateCluste
         forgotten=tuple(_server_uuid(text, "forgotten") for text in request.forgotten),
         partner=request.partner and _server_uuid(request.partner, "partner") if request.HasField("partner") else UNSET,
     )
+    if request.HasField("upstreams"):
+        if request.upstreams.ByteSize() > MAX_DATA_BYTES:
+            raise InvalidField("upstreams", f"is larger than {MAX_DATA_BYTES} bytes")
+        upstreams = tuple(upstream.SerializeToString() for upstream in request.upstreams.upstreams)
+        command = replace(command, upstreams=upstreams)
     if request.HasField("pause"):
         text_from_request(request.pause.owner, "pause.owner")
         text_from_request(request.pause.reason, "pause.reason", longest=MAX_STATEMENT)
@@ -323,7 +328,10 @@ _member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"n
 _pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
 mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forget_time"})
 _cluster_to_proto = mapping(
-    ClusterRecord, journal_pb2.ClusterRecord, names={"cluster_id": "", "drain": ""}, without=("primary",)
+    ClusterRecord,
+    journal_pb2.ClusterRecord,
+    names={"cluster_id": "", "drain": "", "upstreams": ""},
+    without=("primary", "upstreams"),
 )[0]
 
 
@@ -332,6 +340,8 @@ def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journa
     message.primary.CopyFrom(primary_to_proto(primary))
     if record.drain is not None:
         message.primary.drain.CopyFrom(drain_to_proto(record.drain))
+    for upstream in record.upstreams:
+        message.upstreams.add().ParseFromString(upstream)
     return message
 
 

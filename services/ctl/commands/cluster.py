@@ -1,4 +1,4 @@
-"""`primacy members`, `pause`, `resume`, `adopt`, `split`, `partner` and `forget`: the record of a cluster."""
+"""`primacy members`, `pause`, `resume`, `adopt`, `split`, `partner`, `upstream` and `forget`: the record."""
 
 from __future__ import annotations
 
@@ -19,6 +19,10 @@ AcceptLossOption = Annotated[
 ]
 
 partner = typer.Typer(help="Declare that two servers of a cluster are meant to be co-primaries.", no_args_is_help=True)
+upstream = typer.Typer(help="Channels from outside a cluster, such as imports.", no_args_is_help=True)
+UpstreamOption = Annotated[
+    str | None, typer.Option("--channel", metavar="NAME", help="Name of the channel. Default: the only upstream.")
+]
 
 
 async def _declare(session: CommandSession, request: Any) -> None:
@@ -39,6 +43,7 @@ async def members(session: CommandSession, cluster: ClusterArgument) -> None:
         members=health.members,
         pause=health.pause if health.HasField("pause") else None,
         partner=health.partner,
+        upstreams=health.upstreams,
     )
     session.show(lambda: members_lines(record), record)
 
@@ -131,6 +136,46 @@ async def set_partner(
 async def clear_partner(session: CommandSession, cluster: ClusterArgument, reason: ReasonOption = "") -> None:
     """Declare that a cluster has no co-primary."""
     await _declare(session, pb.SetPartnerRequest(cluster=cluster, reason=reason))
+
+
+@command(upstream, "accept", timeout="30s")
+async def accept_upstream(
+    session: CommandSession,
+    cluster: ClusterArgument,
+    channel: UpstreamOption = None,
+    password_name: Annotated[
+        str, typer.Option(metavar="NAME", help="The nodes have its password in `upstream-NAME`. Default: its user.")
+    ] = "",
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """Let a channel from outside the cluster move with the role of the primary.
+
+    Its present options are recorded; repeat the command after changing them. Exit code 1 if it could not continue on
+    another server, such as without GTIDs.
+    """
+    request = pb.AcceptUpstreamRequest(
+        cluster=cluster, channel=channel, password_name=password_name, reason=reason, validate_only=plan
+    )
+    await _declare(session, request)
+
+
+@command(upstream, "remove", timeout="30s")
+async def remove_upstream(
+    session: CommandSession,
+    cluster: ClusterArgument,
+    channel: UpstreamOption = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Discard transactions that were received and not applied.")
+    ] = False,
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """End an import: delete its channel from every member. The imported data stays."""
+    request = pb.RemoveUpstreamRequest(
+        cluster=cluster, channel=channel, accept_loss=accept_loss, reason=reason, validate_only=plan
+    )
+    await _declare(session, request)
 
 
 @command(timeout="30s")

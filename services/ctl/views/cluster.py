@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from primacy.consensus.v1.cluster_pb2 import ClusterMember
 from primacy.recovery.v1 import cluster_pb2, health_pb2
+from primacy.topology.v1.topology_pb2 import Upstream
 
 from services.ctl.text import (
     Cell,
@@ -31,7 +32,10 @@ def members_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
         (endpoint_text(member.endpoint), _role(member), dim(member.server_uuid), _remark(member, cluster))
         for member in cluster.members
     ]
-    return [line("cluster ", strong(cluster.name), _pause(cluster)), *indent(columns(rows))]
+    return [
+        line("cluster ", strong(cluster.name), _pause(cluster)),
+        *indent([*columns(rows), *map(_upstream, cluster.upstreams)]),
+    ]
 
 
 def unsettled_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
@@ -42,6 +46,14 @@ def unsettled_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
         if member.role not in _SETTLED
     ]
     return [line("roles: ", warn(", ".join(roles)))] if roles else []
+
+
+def _upstream(upstream: Upstream) -> Line:
+    name = f", channel {upstream.channel.name}" if upstream.channel.name else ""
+    state = (good if upstream.state == Upstream.STATE_ACCEPTED else warn)(enum_word(Upstream.State, upstream.state))
+    return line(
+        "upstream ", endpoint_text(upstream.channel.source), f"{name}: ", state, ", stopped" if upstream.stopped else ""
+    )
 
 
 def _role(member: ClusterMember) -> Cell:

@@ -48,7 +48,7 @@ def errant_gtids(
     """Return the GTIDs of a replica that none of its sources ever had.
 
     Transactions that originate from ancestors are ignored: a source may have been read just before it received them.
-    The same applies to those of their replication groups, and to those that a co-primary originated.
+    The same applies to those of their replication groups and upstreams, and to those that a co-primary originated.
 
     Args:
         replica: Its executed set must have been read before those of `sources`; else new transactions look errant.
@@ -74,11 +74,13 @@ def errant_gtids(
 
 
 def _without(mine: GtidSet, dropped: Sequence[Instance], theirs: Iterable[GtidSet]) -> GtidSet:
+    upstreams = [channel for one in dropped for channel in one.upstreams]
     if isinstance(mine, MysqlGtidSet):
+        imported = (channel.source_uuid for channel in upstreams)
         groups = (one.group.name.lower() for one in dropped if one.group is not None)
-        left: GtidSet = mine.without_uuids((*(one.server_uuid for one in dropped), *groups))
+        left: GtidSet = mine.without_uuids((*(one.server_uuid for one in dropped), *groups, *imported))
     else:
-        left = mine.without_servers(one.server_id for one in dropped)
+        left = mine.without_servers((*(one.server_id for one in dropped), *(one.source_server_id for one in upstreams)))
     for one in theirs:
         left = _subtract(left, one)
     return left

@@ -13,8 +13,11 @@ from uuid import UUID, uuid5
 
 from services.discovery.core.model import DirectoryEntry
 from services.discovery.core.replication_graph import Graph, Tree
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.upstreams import is_same_channel, separated
+from services.shared.topology.value import altered
 
 NAMESPACE: Final = UUID("6f1c24b7-0d5e-5f0a-9a3e-0c1f6d9b7e21")
 """Namespace of the ids created here. Never change it: all nodes and versions must create the same ids."""
@@ -137,6 +140,39 @@ class Membership:
         """Return the cluster whose record has a server; empty = none."""
         return self._directory.cluster_of(server_uuid) or ""
 
+    def with_upstreams(self, server: Instance) -> Instance:
+        """Return a server with its channels from outside its cluster in `upstreams`.
+
+        These are the channels that the record lists, and any that a writable primary receives from. The positions are
+        left out: no rule compares them, and each would count as a change of the server.
+        """
+        entry = self._directory.entry(self._directory.cluster_of(server.server_uuid) or "")
+        if entry is None or not (entry.upstreams or server.upstreams or server.server_uuid == entry.server_uuid):
+            return server
+        is_primary = server.server_uuid == entry.server_uuid and server.read_only is False and server.group is None
+
+        def is_upstream(channel: ReplicationChannel) -> bool:
+            if self._is_member(channel.source, entry) or (
+                server.server_uuid in entry.replica_uuids and not channel.name
+            ):
+                return False
+            # A default channel that receives nothing may be left over from a promotion by hand.
+            is_new = is_primary and (bool(channel.name) or channel.io_state is ThreadState.ON)
+            return is_new or any(is_same_channel(channel, upstream.channel) for upstream in entry.upstreams)
+
+        server = separated(server, is_upstream)
+        return (
+            altered(server, upstreams=tuple(map(_without_positions, server.upstreams))) if server.upstreams else server
+        )
+
+    def _is_member(self, key: InstanceKey, entry: DirectoryEntry) -> bool:
+        """Return whether a server is in the record of a cluster, or is a replica that is about to be added."""
+        server = self._graph.get(key)
+        if server is None or key in entry.member_endpoints:
+            return key in entry.member_endpoints
+        is_replica = bool(server.sources) and self.cluster_id(key) == entry.cluster_id
+        return is_replica or server.server_uuid in entry.member_uuids
+
     def missing_primaries(self) -> dict[InstanceKey, str]:
         """Return the endpoints and server UUIDs of published primaries that this node has never read."""
         return {key: uuid for key, uuid in self._directory.primaries.items() if not self._graph.known_under(uuid)}
@@ -210,3 +246,18 @@ class Membership:
         channels = (channel for replica in replicas if replica is not None for channel in replica.channels)
         named = (channel.source_uuid for channel in channels if channel.source == tree.top)
         return next(filter(None, named), "")
+
+
+def _without_positions(channel: ReplicationChannel) -> ReplicationChannel:
+    return altered(
+        channel,
+        received_gtid_set="",
+        read_position=None,
+        executed_position=None,
+        between_transactions=False,
+        remaining_delay=None,
+        last_heartbeat_time=None,
+        heartbeat_age=None,
+        received_heartbeat_count=None,
+        applied_age=None,
+    )

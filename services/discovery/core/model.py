@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from services.shared.runtime.errors import DomainError
+from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap
@@ -112,6 +113,7 @@ class DirectoryEntry:
         epoch: Grows with each change of the primary.
         member_uuids: The members of its record. One that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
+        replica_uuids: The members with the role `replica`; only listed if the cluster has upstreams.
     """
 
     cluster_id: str
@@ -121,6 +123,9 @@ class DirectoryEntry:
     member_uuids: tuple[str, ...] = ()
     endpoint: InstanceKey | None = None
     forgotten: tuple[ForgottenMember, ...] = ()
+    upstreams: tuple[Upstream, ...] = ()
+    member_endpoints: tuple[InstanceKey, ...] = ()
+    replica_uuids: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

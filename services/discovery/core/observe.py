@@ -135,6 +135,7 @@ def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSe
         preserve_commit_order=switch(first("replica_preserve_commit_order", "slave_preserve_commit_order")),
         max_connections=number(first("max_connections")),
         offline_mode=switch(first("offline_mode")),
+        gtid_domain_id=number(first("gtid_domain_id")),
         enforce_gtid_consistency=variables.get("enforce_gtid_consistency", ""),
         idle_events=tuple(
             IdleEvent(str(row["db"]), str(row["name"]), str(row["definer"]), str(row["status"]) != "DISABLED")

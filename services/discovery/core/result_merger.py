@@ -25,10 +25,10 @@ class ResultMerger:
         self._endpoints = topology.endpoints
 
     def with_main_endpoints(self, result: ProbeResult) -> ProbeResult:
-        """Return a result with the main endpoints of the sources in its channels."""
+        """Return a result with the main endpoints of the sources in its channels, and its upstreams separated."""
         if isinstance(result.outcome, ProbeFailure) or not result.outcome.channels:
             return result
-        outcome = self._endpoints.with_sources(result.outcome)
+        outcome = self._topology.with_upstreams(self._endpoints.with_sources(result.outcome))
         return result if outcome is result.outcome else replace(result, outcome=outcome)
 
     def apply(self, result: ProbeResult) -> Delta:
@@ -97,7 +97,11 @@ class ResultMerger:
         known = self._topology.instances.get(key)
         aliases = [channel.configured_source for channel in probed.channels if channel.configured_source is not None]
         resolved = bool(aliases) and known is not None and known.sources != probed.sources
-        if left == key and not awaiting and not resolved:  # The usual case.
+        # An upstream that was taken for a source is no part of the cluster.
+        foreign = [
+            channel.source for channel in probed.upstreams if known is not None and channel.source in known.sources
+        ]
+        if left == key and not awaiting and not resolved and not foreign:  # The usual case.
             return self._topology.apply(result)
         changes = Gathered()
         if left != key:  # The endpoint now leads to another server.
@@ -105,7 +109,7 @@ class ResultMerger:
             self._endpoints.note(probed)
         changes.add(self._topology.apply(result))
         changes.add(self._point((*sorted(awaiting), *(replica.key for replica in self._topology.replicas(left))), now))
-        changes.add(self._forget_unread(aliases, now))
+        changes.add(self._forget_unread((*aliases, *foreign), now))
         return changes.delta()
 
     def _take_further(self, home: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:

@@ -67,6 +67,7 @@ _SETTINGS: Final = (
     "max_connections",
     "offline_mode",
     "enforce_gtid_consistency",
+    "gtid_domain_id",
     "group_replication_group_name",
     "group_replication_single_primary_mode",
 )

@@ -76,6 +76,7 @@ class Topology:
         self._limits = limits
         self._graph = Graph()
         self._membership = Membership(self._graph, remembered.aliases)
+        self.with_upstreams = self._membership.with_upstreams
         self._comparison = Comparison(self._graph)
         self._suspicions: dict[InstanceKey, Suspicion] = {}
         self._trends: dict[InstanceKey, LatencyTrend] = {}

@@ -70,6 +70,20 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         outcome = await self._declarations.set_partner(request.cluster, partner, dry_run=request.validate_only)
         return pb.SetPartnerResponse(declaration=_to_proto(outcome))
 
+    async def AcceptUpstream(self, request: pb.AcceptUpstreamRequest, context: Any) -> pb.AcceptUpstreamResponse:
+        channel = fields_from_request(request, "cluster").get("channel")
+        outcome = await self._declarations.accept_upstream(
+            request.cluster, channel, request.password_name, dry_run=request.validate_only
+        )
+        return pb.AcceptUpstreamResponse(declaration=_to_proto(outcome))
+
+    async def RemoveUpstream(self, request: pb.RemoveUpstreamRequest, context: Any) -> pb.RemoveUpstreamResponse:
+        channel = fields_from_request(request, "cluster").get("channel")
+        outcome = await self._declarations.remove_upstream(
+            request.cluster, channel, accept_loss=request.accept_loss, dry_run=request.validate_only
+        )
+        return pb.RemoveUpstreamResponse(declaration=_to_proto(outcome))
+
     async def ForgetMembers(self, request: pb.ForgetMembersRequest, context: Any) -> pb.ForgetMembersResponse:
         if request.cluster:
             fields_from_request(request)

@@ -41,6 +41,7 @@ from services.recovery.messages.convert import (
     recovery_to_proto,
     step_record_to_proto,
     stop_to_proto,
+    upstreams_to_proto,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable, LeaseRefused
 from services.shared.runtime.callers import forwarded_caller
@@ -56,6 +57,7 @@ from services.shared.runtime.mapping import duration_to_proto
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import trace_metadata
+from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
 
@@ -175,9 +177,16 @@ class ConsensusClient:
         return primary_from_proto(response.record)
 
     async def note_members(
-        self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
+        self,
+        fencing_token: int,
+        entry: PublishedPrimary,
+        notes: Sequence[Member],
+        removed: Sequence[str] = (),
+        upstreams: Sequence[Upstream] | None = None,
     ) -> PublishedPrimary:
-        request = journal_pb2.UpdateClusterRequest(notes=members_to_proto(notes), removed=removed)
+        request = journal_pb2.UpdateClusterRequest(
+            notes=members_to_proto(notes), removed=removed, upstreams=upstreams_to_proto(upstreams)
+        )
         return primary_from_proto((await self._update(fencing_token, entry, request)).record)
 
     async def update_cluster(
@@ -188,6 +197,7 @@ class ConsensusClient:
             forgotten=update.forgotten,
             pause=None if update.pause is None else pause_to_proto(update.pause),
             partner=update.partner,
+            upstreams=upstreams_to_proto(update.upstreams),
         )
         if update.resume:
             request.resume = True

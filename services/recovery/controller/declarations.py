@@ -30,8 +30,10 @@ from services.shared.runtime.errors import (
     StaleFencingToken,
 )
 from services.shared.runtime.system import new_uuid
+from services.shared.topology.channel import UpstreamState
 from services.shared.topology.instance import Instance, endpoint_in
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.upstreams import channel_of
 
 _AGAIN_S: Final = 0.05
 _PATIENCE: Final = timedelta(seconds=5)
@@ -156,6 +158,45 @@ class Declarations:
             return await self._apply(record, declaration, dry_run=dry_run)
 
         return await self._repeating(attempt)
+
+    async def accept_upstream(self, cluster: str, channel: str | None, password_name: str, *, dry_run: bool) -> Outcome:
+        async def attempt() -> Outcome:
+            record = self._idle(self._record(cluster))
+            members = self._state.snapshot.members(record.cluster_id)
+            servers = [
+                await self._node.executor.read(server, settings=True) if server.upstreams else server
+                for server in members
+            ]
+            if not servers:
+                raise DeclarationRefused(f"no server of {cluster} is known: `primacy discover {record.endpoint}`")
+            declaration = declarations.acceptance(record, servers, channel, password_name)
+            return await self._apply(record, declaration, dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
+    async def remove_upstream(self, cluster: str, channel: str | None, *, accept_loss: bool, dry_run: bool) -> Outcome:
+        """End an upstream, and wait a moment until the controller has deleted its channel from the primary."""
+
+        async def attempt() -> Outcome:
+            record = self._idle(self._record(cluster))
+            primary = self._state.snapshot.at(record.endpoint)
+            primary = primary and await self._node.executor.read(primary)
+            declaration = declarations.removal(record, primary, channel, accept_loss=accept_loss)
+            return await self._apply(record, declaration, dry_run=dry_run)
+
+        outcome = await self._repeating(attempt)
+        deadline = utc_now() + _PATIENCE
+        while outcome.record is not None and self._has_removed_upstream(outcome.record):
+            if utc_now() > deadline:
+                effect = f"{outcome.record.endpoint} still has it: `primacy blockers` shows why"
+                return replace(outcome, declaration=Declaration((*outcome.declaration.effects, effect)))
+            await asyncio.sleep(_AGAIN_S)
+        return outcome
+
+    def _has_removed_upstream(self, record: PublishedPrimary) -> bool:
+        primary = self._state.snapshot.at(record.endpoint)
+        removed = (upstream for upstream in record.upstreams if upstream.state is UpstreamState.REMOVED)
+        return primary is not None and any(channel_of(primary, upstream) for upstream in removed)
 
     async def forget(self, endpoint: InstanceKey, *, dry_run: bool) -> Outcome:
         """End the membership of a server, if it has one, and stop monitoring it."""

@@ -191,10 +191,10 @@ class RecoveryApp:
             period = self._block_period(cluster_id) if is_limited else NO_BLOCK
             work = partial(self._recoveries.run, recovery, period, notes=decision.notes)
             return self._begin(cluster_id, work) if action.is_reported else self._recoveries.start(cluster_id, work)
-        if record is None or not (decision.notes or decision.removed):
+        if record is None or not (decision.notes or decision.removed or decision.upstreams is not None):
             return False
         # Consensus ignores a note that contradicts another record; it must not be sent again and again.
-        change = record.version, decision.notes, decision.removed
+        change = record.version, decision.notes, decision.removed, decision.upstreams
         return self._noted.get(cluster_id) != change and self._recoveries.start(
             cluster_id, partial(self._note, record, decision)
         )
@@ -271,8 +271,10 @@ class RecoveryApp:
         async with self._publishing:
             if (guard := self.node.lease.guard()) is None:
                 return
-            stored = await self.node.consensus.note_members(guard.token, record, decision.notes, decision.removed)
-        self._noted[record.cluster_id] = record.version, decision.notes, decision.removed
+            stored = await self.node.consensus.note_members(
+                guard.token, record, decision.notes, decision.removed, decision.upstreams
+            )
+        self._noted[record.cluster_id] = record.version, decision.notes, decision.removed, decision.upstreams
         self._state.change_primaries([stored], first=False)
         for member in stored.members:
             if (before := record.member(member.server_uuid)) is None or before.role is not member.role:

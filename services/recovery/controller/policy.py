@@ -96,6 +96,10 @@ class Policies:
 
     def planning(self, cluster_id: str) -> PlanningPolicy:
         policy = replace(self.policy(cluster_id), hands_off=self._hands_off())
+        if (cluster := self._node_state.primaries.get(cluster_id)) is not None and (
+            cluster.upstreams or cluster.partner
+        ):
+            policy = replace(policy, upstreams=cluster.upstreams, partner=cluster.partner)
         state = self._node_state.registry.durability.get(cluster_id, policy.remembered)
         if not state.cluster_id and policy.durability is None:
             return policy

@@ -231,7 +231,7 @@ class Recoveries:
             DomainError, JournalRefused: The log refused the registration or a later write.
         """
         _join(recovery)
-        if recovery.kind not in (RecoveryKind.RECONCILE, RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN):
+        if not recovery.kind.reconciles and recovery.kind not in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN):
             self._housekeeping.discard(recovery.cluster_id)
         guard = self._node.lease.guard()
         if guard is None:
@@ -315,7 +315,7 @@ class Recoveries:
         """
         for runner in self._running.values():
             gives_way = runner.recovery.change is not None or (promotes and runner.recovery.kind.attaches)
-            gives_way |= promotes and runner.recovery.kind is RecoveryKind.RECONCILE
+            gives_way |= promotes and runner.recovery.kind.reconciles
             if runner.recovery.cluster_id == cluster_id and gives_way:
                 runner.preempt(by)
 

@@ -38,7 +38,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
@@ -409,7 +409,7 @@ class RecoveryRunner:
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
-        if recovery.kind is RecoveryKind.RECONCILE and step.kind is not StepKind.UNDO:
+        if recovery.kind.reconciles and step.kind is not StepKind.UNDO:
             # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
             if self._cancelled:
                 return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")

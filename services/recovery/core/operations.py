@@ -15,12 +15,25 @@ from typing import ClassVar, Final, Self
 import msgspec
 
 from services.shared.mysql.application_sessions import kill_idle
-from services.shared.mysql.change_source import LATER, ChannelConfig, change_channel, change_source, position_options
+from services.shared.mysql.change_source import (
+    LATER,
+    ChannelConfig,
+    change_channel,
+    change_filters,
+    change_source,
+    position_options,
+)
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.read_only import ADMIT, BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
+from services.shared.topology.channel import (
+    BinlogPosition,
+    ChannelSettings,
+    ReplicationChannel,
+    ReplicationFilters,
+    ThreadState,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -370,7 +383,7 @@ def channel_named(instance: Instance, name: str | None) -> ReplicationChannel | 
     """Return a channel by its name; without a name, the only one."""
     if name is None:
         return instance.channels[0] if len(instance.channels) == 1 else None
-    return next((channel for channel in instance.channels if channel.name == name), None)
+    return next((channel for channel in (*instance.channels, *instance.upstreams) if channel.name == name), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -492,6 +505,32 @@ class ChangeSource(Operation, frozen=True):
 
     def discards_relay_log(self, before: Instance) -> bool:
         return True
+
+
+class ConnectUpstream(ChangeSource, frozen=True, kw_only=True):
+    """Creates a channel from outside the cluster, with the password that the nodes have under a name."""
+
+    password_name: str
+
+    def apply(self, instance: Instance) -> Instance:
+        others = altered(instance, channels=instance.upstreams)
+        return altered(instance, upstreams=super().apply(others).channels)
+
+
+class ExpectPassword(Operation, frozen=True):
+    """Fails its step unless this node has the password of an upstream."""
+
+    password_name: str
+
+
+class SetFilters(Operation, frozen=True):
+    """Sets the filters of a stopped channel until the server restarts."""
+
+    channel: str
+    filters: ReplicationFilters
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return change_filters(dialect, self.channel, self.filters)
 
 
 class SetDelay(Operation, frozen=True):

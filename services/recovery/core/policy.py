@@ -11,6 +11,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.model.step import Step
 from services.shared.registry.policy import Policy
+from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 
@@ -25,6 +26,7 @@ class PlanningPolicy(Policy):
         acknowledgers: The servers that may acknowledge: those of `remembered`, and those enabled by later recoveries.
         reassigned: The servers that those recoveries have promoted or attached.
         fences: The fences that those recoveries have attempted.
+        upstreams, partner: What operators have declared in the record of the cluster.
     """
 
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
@@ -32,6 +34,8 @@ class PlanningPolicy(Policy):
     acknowledgers: frozenset[InstanceKey] = frozenset()
     reassigned: frozenset[InstanceKey] = frozenset()
     fences: tuple[Step, ...] = ()
+    upstreams: tuple[Upstream, ...] = ()
+    partner: str = ""
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""

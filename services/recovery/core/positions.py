@@ -101,7 +101,7 @@ def purged(instance: Instance) -> GtidSet | None:
 
 
 def channel_from(instance: Instance, source: InstanceKey) -> ReplicationChannel | None:
-    return next((channel for channel in instance.channels if channel.source == source), None)
+    return next((channel for channel in (*instance.channels, *instance.upstreams) if channel.source == source), None)
 
 
 def received(instance: Instance, source: InstanceKey) -> GtidSet | None:

@@ -27,6 +27,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.upstreams import written_by
 
 
 def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[InstanceKey]:
@@ -234,6 +235,17 @@ class Situation:
         members = self.snapshot.members(cluster_id) if cluster_id else self.snapshot.direct_replicas(self.failed)
         by_key = {member.key: member for member in (*members, self.primary)}
         return tuple(by_key[key] for key in sorted(by_key))
+
+    def without_imports(self, transactions: GtidSet) -> GtidSet:
+        """Return the transactions that exist only in the cluster: a primary gets imported ones from its upstream."""
+        if not (self.policy.upstreams or self.primary.upstreams):
+            return transactions
+        return written_by((*self.cluster, replace(self.primary, server_uuid=self.failed_uuid)), transactions)
+
+    def as_writer(self, server: Instance) -> Instance:
+        """Return a server as if it had executed no imported transactions."""
+        has = executed(server) if self.policy.upstreams or self.primary.upstreams else None
+        return server if has is None else replace(server, executed_gtid_set=str(self.without_imports(has)))
 
     def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
         return [step for step in self.steps if step.kind is kind and step.instance == server.key]

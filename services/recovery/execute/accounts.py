@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
+
+from services.shared.runtime.values import read_secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +20,26 @@ class ReplicationAccount:
     @property
     def password(self) -> str:
         return self.secret if isinstance(self.secret, str) else self.secret()
+
+
+class PasswordMissing(Exception):
+    """This node cannot read the password of an upstream; the text names the file."""
+
+
+@dataclass(frozen=True, slots=True)
+class UpstreamPasswords:
+    """The passwords of upstreams, each in a file `upstream-NAME`. No request can name another file of the node."""
+
+    directory: Path = Path()
+
+    def __call__(self, name: str) -> str:
+        """Return the present password, or raise `PasswordMissing`."""
+        file = self.directory / f"upstream-{name}"
+        try:
+            return read_secret(file)
+        except (OSError, ValueError) as error:
+            cause = error.strerror if isinstance(error, OSError) else "it is not text"
+            raise PasswordMissing(f"the password file {file} cannot be read: {cause}") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,3 +57,4 @@ class Credentials:
     account: ReplicationAccount | None = None
     cloning: ReplicationAccount | None = None
     promoted: dict[str, ReplicationAccount] = field(default_factory=dict, repr=False)
+    upstream_password: Callable[[str], str] = field(default_factory=UpstreamPasswords)

@@ -50,6 +50,7 @@ from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.slots import IdleSessions, SessionSlot
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, retry_policy, what_differs
+from services.recovery.execute.upstream import change_upstreams
 from services.recovery.execute.waiting import (
     NoAnswer,
     RetryPolicy,
@@ -89,6 +90,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.REPOINT: switchover.follow,
     StepKind.SEMI_SYNC: semi_sync,
     StepKind.CONFIGURE: configure,
+    StepKind.UPSTREAM: change_upstreams,
     StepKind.MAKE_READ_ONLY: change,
     StepKind.MAKE_WRITABLE: make_writable,
     StepKind.DETACH: detach,

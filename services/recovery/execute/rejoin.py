@@ -28,6 +28,7 @@ from services.recovery.execute.relay_log import is_damaged
 from services.recovery.execute.replicas import await_connected, set_replica_side
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, has_executed, thread_errors
 from services.recovery.execute.switchover import release_as_replica
+from services.recovery.execute.upstream import remove_upstreams
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ThreadState
@@ -44,6 +45,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if state.read_only is not True:
         return work.failed("it is writable")
     work.send_all((EndRescue(),))  # It may have been lost during a rescue.
+    state = remove_upstreams(work, state)
     disable_wait(work)
     set_replica_side(work)
     operations = planned = tuple(

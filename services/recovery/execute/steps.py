@@ -29,6 +29,7 @@ from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     AdmitWrites,
     ChangeSource,
+    ConnectUpstream,
     EndRescue,
     KeepReadLock,
     KillSessions,
@@ -174,7 +175,7 @@ class Work(Generic[CommandT_co]):
         Raises:
             LeaseLost, MysqlError: See `Session.send`.
         """
-        if isinstance(operation, ChangeSource):
+        if isinstance(operation, ChangeSource) and not isinstance(operation, ConnectUpstream):
             operation = operation.via(self.endpoint_of(operation.config.source))
             then_read = (*then_read, Ahead.START_ACCOUNT)
         if isinstance(operation, SetReadLock):
@@ -311,7 +312,7 @@ def keep_read_lock(work: AnyWork) -> bool:
 
 
 def is_applying(instance: Instance) -> bool:
-    return any(channel.sql_state is ThreadState.ON for channel in instance.channels)
+    return any(channel.sql_state is ThreadState.ON for channel in (*instance.channels, *instance.upstreams))
 
 
 def application_sessions(work: AnyWork) -> list[Client]:

@@ -61,7 +61,8 @@ from services.shared.runtime.mapping import (
     time_from_proto,
     time_to_proto,
 )
-from services.shared.topology.convert import key_from_proto
+from services.shared.topology.channel import Upstream
+from services.shared.topology.convert import key_from_proto, upstream_from_proto, upstream_to_proto
 from services.shared.topology.key import InstanceKey
 
 _LONGEST_SET: Final = 40_000
@@ -265,7 +266,7 @@ mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
     PublishedPrimary,
     primary_pb2.Primary,
-    names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten"), ""),
+    names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten", "upstreams"), ""),
     without=("published_alias", "host", "port"),
 )[1]
 _member_to_proto, _member_from_proto = mapping(
@@ -342,8 +343,14 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
         ),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         partner=message.partner,
+        upstreams=tuple(map(upstream_from_proto, message.upstreams)),
         forgotten=frozenset(server.server_uuid for server in message.forgotten),
     )
+
+
+def upstreams_to_proto(upstreams: Iterable[Upstream] | None) -> journal_pb2.UpstreamList | None:
+    """Return the new upstreams of a record; None, which leaves them unchanged, becomes an absent field."""
+    return None if upstreams is None else journal_pb2.UpstreamList(upstreams=map(upstream_to_proto, upstreams))
 
 
 def roles_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:

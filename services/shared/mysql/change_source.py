@@ -8,12 +8,13 @@ always). So the heartbeat period must always be given. A new channel needs all o
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final
 
-from services.shared.mysql.dialect import MASK, Dialect, Statement, literal
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, TlsProfile
+from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, TlsProfile
 from services.shared.topology.key import InstanceKey
 
 _ACCOUNT: Final = re.compile(r"'([^'\\]+)'@'([^'\\]*)'")
@@ -100,6 +101,35 @@ def change_channel(dialect: Dialect, channel: str, *options: str) -> str:
     if dialect.mariadb:
         return f"CHANGE MASTER {literal(channel)} TO {listed}"
     return f"{dialect.change_source} {listed} FOR CHANNEL {literal(channel)}"
+
+
+def change_filters(dialect: Dialect, channel: str, filters: ReplicationFilters) -> tuple[str, ...]:
+    """Return the statements that give a stopped channel filters by database and table; none without such filters."""
+
+    def table(name: str) -> str:
+        return ".".join(map(identifier, name.split(".", 1)))
+
+    def rewrite(rule: str) -> str:
+        return f"({', '.join(map(identifier, rule.split('->', 1)))})"
+
+    kinds: dict[str, tuple[tuple[str, ...], Callable[[str], str]]] = {
+        "REPLICATE_DO_DB": (filters.do_databases, identifier),
+        "REPLICATE_IGNORE_DB": (filters.ignore_databases, identifier),
+        "REPLICATE_DO_TABLE": (filters.do_tables, table),
+        "REPLICATE_IGNORE_TABLE": (filters.ignore_tables, table),
+        "REPLICATE_WILD_DO_TABLE": (filters.wild_do_tables, literal),
+        "REPLICATE_WILD_IGNORE_TABLE": (filters.wild_ignore_tables, literal),
+        "REPLICATE_REWRITE_DB": (filters.rewrite_databases, rewrite),
+    }
+    used = {kind: entry for kind, entry in kinds.items() if entry[0]}
+    if not used:
+        return ()
+    if not dialect.mariadb:
+        lists = ", ".join(f"{kind} = ({', '.join(map(quote, rules))})" for kind, (rules, quote) in used.items())
+        return (f"CHANGE REPLICATION FILTER {lists} FOR CHANNEL {literal(channel)}",)
+    # MariaDB's variables apply to the connection that the session has selected.
+    variables = (f"SET GLOBAL {kind.lower()} = {literal(','.join(rules))}" for kind, (rules, _) in used.items())
+    return f"SET default_master_connection = {literal(channel)}", *variables, "SET default_master_connection = ''"
 
 
 def _positioning(dialect: Dialect, config: ChannelConfig) -> list[str]:

@@ -171,6 +171,7 @@ _NAMING_TARGETS: Final = frozenset(
         *("StartRecovery", "StartFailover", "StartSwitchover", "StartRejoin", "Acknowledge"),
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
         *("SetSite", "DeleteSite", "PauseCluster", "ResumeCluster", "AdoptPrimary", "SetPartner"),
+        *("AcceptUpstream", "RemoveUpstream"),
     }
 )
 """Methods whose requests name all that they change; so do those of `TopologyService`."""

@@ -65,7 +65,8 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _A: "StartRebuild",
     },
     "primacy.recovery.v1.ClusterService": {
-        _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers",
+        _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers"
+        " AcceptUpstream RemoveUpstream",
     },
     "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},

@@ -168,3 +168,21 @@ class ReplicationChannel(Value, frozen=True):
     def replicating(self) -> bool:
         """Whether both threads are running, according to the server."""
         return self.io_state is ThreadState.ON and self.sql_state is ThreadState.ON
+
+
+class UpstreamState(enum.Enum):
+    """What an operator has decided about an upstream; described in `topology.proto`."""
+
+    FOUND = "found"
+    ACCEPTED = "accepted"
+    REMOVED = "removed"
+
+
+@dataclass(frozen=True, slots=True)
+class Upstream:
+    """A channel from outside a cluster, as its record has it. The fields are those of `topology.proto`."""
+
+    channel: ReplicationChannel
+    state: UpstreamState = UpstreamState.FOUND
+    password_name: str = ""
+    stopped: bool = False

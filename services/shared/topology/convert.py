@@ -11,7 +11,7 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.runtime.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel, Upstream
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey, split_endpoint
 from services.shared.topology.reading_update import ReadingUpdate
@@ -37,6 +37,7 @@ flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)
 rule_to_proto, rule_from_proto = enum_mapping(PromotionRule, pb.PromotionRule.DESCRIPTOR, PromotionRule.NEUTRAL)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)
 channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.ReplicationChannel)
+upstream_to_proto, upstream_from_proto = mapping(Upstream, pb.Upstream)
 instance_to_proto, instance_from_proto = mapping(Instance, pb.Instance)
 reading_update_to_proto, reading_update_from_proto = mapping(ReadingUpdate, discovery_pb2.ReadingUpdate)
 cluster_to_proto, cluster_from_proto = mapping(Cluster, pb.Cluster)

@@ -158,6 +158,8 @@ class Instance(Value, frozen=True):
     moved: bool = False
     resolves_elsewhere: bool = False
     process: int = 0
+    upstreams: tuple[ReplicationChannel, ...] = ()
+    """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
 
     @property
     def address(self) -> InstanceKey | None:

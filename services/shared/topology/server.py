@@ -97,6 +97,7 @@ class ServerSettings:
     enforce_gtid_consistency: str = ""
     idle_events: tuple[IdleEvent, ...] = ()
     startup_options: tuple[str, ...] = ()
+    gtid_domain_id: int | None = None
 
 
 class GroupMemberState(enum.Enum):

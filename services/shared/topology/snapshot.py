@@ -9,6 +9,7 @@ from datetime import datetime
 from functools import cached_property
 from typing import Any, Final
 
+from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -27,6 +28,7 @@ class Cluster:
     alias_from_registry: bool = False
     group_name: str = ""
     suspect_count: int = 0
+    upstreams: tuple[Upstream, ...] = ()
 
 
 @dataclass(frozen=True)  # No slots: the cached indexes are stored in `__dict__`.

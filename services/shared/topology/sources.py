@@ -111,7 +111,7 @@ def _resolved(channel: ReplicationChannel, source: InstanceKey) -> ReplicationCh
 
 
 @dataclass(frozen=True, slots=True)
-class Upstream:
+class Ancestry:
     """The known servers upstream of a replica, nearest first; `complete`: there are certainly no others."""
 
     servers: tuple[Instance, ...]
@@ -122,7 +122,7 @@ class Upstream:
         return any(server.key == primary.key or _in_one_group(server, primary) for server in self.servers)
 
 
-def upstream_of(replica: Instance, at: Callable[[InstanceKey], Instance | None]) -> Upstream:
+def ancestry_of(replica: Instance, at: Callable[[InstanceKey], Instance | None]) -> Ancestry:
     """Return the servers whose transactions reach a replica; `at` returns an instance, None = unknown."""
     visited = {replica.key: replica}
     complete = True
@@ -137,7 +137,7 @@ def upstream_of(replica: Instance, at: Callable[[InstanceKey], Instance | None])
             elif source.key not in visited:
                 visited[source.key] = source
                 ahead.append(source)
-    return Upstream(tuple(visited.values())[1:], complete)
+    return Ancestry(tuple(visited.values())[1:], complete)
 
 
 def _is_stopped(channel: ReplicationChannel) -> bool:

@@ -29,6 +29,7 @@ from services.recovery.ports import (
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import RecordChanged, StaleFencingToken
+from services.shared.topology.channel import Upstream
 from tests.support.recovery import cluster_records
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 
@@ -228,10 +229,15 @@ class FakeDirectory:
         return self._answers[request_id]
 
     async def note_members(
-        self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
+        self,
+        fencing_token: int,
+        entry: PublishedPrimary,
+        notes: Sequence[Member],
+        removed: Sequence[str] = (),
+        upstreams: Sequence[Upstream] | None = None,
     ) -> PublishedPrimary:
         """Change the members, if the entry is current."""
-        del fencing_token
+        del fencing_token, upstreams
         if self.primaries[entry.cluster_id].version == entry.version:
             cluster_records.note(self.primaries, entry.cluster_id, notes, removed)
         return self.primaries[entry.cluster_id]

@@ -15,7 +15,7 @@ from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.registry.observers import Observer, ObserverStanding
-from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
@@ -53,6 +53,7 @@ ERRANT = replace(R1, flavor=Flavor.MYSQL, errant_gtid_set=f"{THEIRS}:1-3")
 EXACT = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=1, clients=1)
 MULTI = GroupState("g", single_primary=False, role=GroupMemberRole.PRIMARY)
 AROUND = ClusterContext(START)
+IMPORT = ReplicationChannel(InstanceKey("legacy", 3306), name="import")
 
 
 def notices(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND) -> tuple[Notice, ...]:
@@ -222,6 +223,7 @@ CASES = [
             FailureKind.NAME_NOT_RESOLVED,
         )
     ),
+    pytest.param((replace(P, upstreams=(IMPORT,)), R1, R2), {A.UPSTREAM_NOT_ACCEPTED: [PRIMARY.host]}, id="import"),
 ]
 DISAGREEMENT = {
     PRIMARY: (
@@ -239,7 +241,14 @@ def test_what_is_found_of_a_cluster(instances: tuple[Instance, ...], wanted: Map
 
 def test_every_kind_has_a_check_and_a_case() -> None:
     raised = {kind for case in CASES for kind in case.values[1]}  # type: ignore[union-attr]
-    assert raised == set(A) - {A.OBSERVERS_DISAGREE, A.TRANSACTIONS_LOST, A.CAN_REJOIN}
+    assert raised == set(A) - {A.OBSERVERS_DISAGREE, A.TRANSACTIONS_LOST, A.CAN_REJOIN, A.UPSTREAM_NOT_RUNNING}
+
+
+def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
+    cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(channel=IMPORT, state=UpstreamState.ACCEPTED),))
+    assert [notice.kind for notice in check_cluster(ClusterView(cluster, (P, R1, R2), AROUND))] == [
+        A.UPSTREAM_NOT_RUNNING
+    ]
 
 
 def test_nodes_that_do_not_see_the_same_are_told_each_with_its_word() -> None:

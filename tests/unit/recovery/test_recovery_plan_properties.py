@@ -113,7 +113,8 @@ def test_every_replica_is_accounted_for(
         1 for each in made.candidates if each.rank
     )))  # fmt: skip
     assert all(each.reason for each in made.candidates)
-    assert (made.chosen is None) == (not made.steps)
+    # These clusters have no upstreams, so their reconciliation has nothing to do.
+    assert (made.chosen is None or kind is RecoveryKind.UPSTREAM) == (not made.steps)
     assert made.chosen is not None or made.refusal_reason
     if kind in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.FORCED_FAILOVER) and made.chosen is not None:
         assert [each.instance for each in chosen] == [made.chosen]

@@ -129,6 +129,7 @@ SCENARIOS = [
         [primary(reading=READ), live("a", received=95), live("b", received=90)],
     ),
     (recovery_of(RecoveryKind.SWITCHOVER), [primary(reading=READ), live("a")]),
+    (recovery_of(RecoveryKind.UPSTREAM), [primary(reading=READ), live("a")]),
     (
         recovery_of(RecoveryKind.DEAD_INTERMEDIATE, failed=key("i")),
         [primary(reading=READ), replica("i", reading=UNREADABLE), replica("a", source=key("i"))],

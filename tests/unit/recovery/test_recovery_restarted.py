@@ -79,8 +79,11 @@ def test_policy_keeps_a_restarted_primary_read_only() -> None:
 def test_channel_from_outside_is_never_removed_and_that_of_a_co_primary_stays() -> None:
     importing = replica("a", source=key("elsewhere"))
     assert "replicates from elsewhere:3306" in why_not_reopened(importing)
-    plan = planned(replica("a", source=key("b")), FOLLOWER, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a"))
-    assert (plan.chosen, hosts(plan, StepKind.DETACH)) == (key("a"), [])
+    servers = (replica("a", source=key("b")), replace(FOLLOWER, server_uuid="partner"))
+    for partner, detached in (("partner", []), ("", ["a"])):
+        policy = PlanningPolicy(partner=partner)
+        plan = planned(*servers, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a"), policy=policy)
+        assert (plan.chosen, hosts(plan, StepKind.DETACH)) == (key("a"), detached)
 
 
 def why_not_reopened(*servers: Instance) -> str:

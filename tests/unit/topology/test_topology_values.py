@@ -21,6 +21,8 @@ from services.shared.topology.channel import (
     ReplicationFilters,
     ThreadState,
     TlsProfile,
+    Upstream,
+    UpstreamState,
 )
 from services.shared.topology.convert import (
     cluster_to_proto,
@@ -328,7 +330,9 @@ FULL = Instance(
         "ON",
         (IdleEvent("app", "purge", "root@localhost", by_replication=True),),
         ("read_only=ON",),
+        gtid_domain_id=7,
     ),
+    upstreams=(ReplicationChannel(InstanceKey("legacy", 3306), name="import"),),
     connection_count=0,
     gtid_read_time=NOW,
     binlog_position_time=NOW,
@@ -390,7 +394,21 @@ def test_instance_survives_its_message(instance: Instance) -> None:
     assert instance_from_proto(message) == instance
 
 
-CLUSTER = Cluster("c", "shop", KEY, 1, 4, "shop.example", ("store",), True, "g", 1)
+CLUSTER = Cluster(
+    "c",
+    "shop",
+    KEY,
+    1,
+    4,
+    "shop.example",
+    ("store",),
+    True,
+    "g",
+    1,
+    upstreams=(
+        Upstream(channel=FULL.channels[0], state=UpstreamState.ACCEPTED, stopped=True, password_name="upstream-repl"),
+    ),
+)
 
 
 def unset_fields(message: Message) -> set[str]:

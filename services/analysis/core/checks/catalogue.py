@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.core.checks import binary_log, channels, losses, outages, servers, weaknesses
+from services.analysis.core.checks import binary_log, channels, losses, outages, servers, upstreams, weaknesses
 from services.analysis.core.checks.model import Problem
 from services.analysis.core.kinds import AnyKind, Claim, FindingKind, NoticeKind, Severity, code_of
 
@@ -51,6 +51,8 @@ _CHECKED: Final[Mapping[NoticeKind, Problem]] = {
     _N.REPLICA_LAGS: replace(_WARNING, contradicts=Claim.REPLICATING, check=outages.lagging).slows(
         "if it is promoted, writes wait until it has caught up"
     ),
+    _N.UPSTREAM_NOT_RUNNING: replace(_WARNING, contradicts=Claim.REPLICATING, check=upstreams.not_running),
+    _N.UPSTREAM_NOT_ACCEPTED: replace(_WARNING, contradicts=Claim.REPLICATING, check=upstreams.not_accepted),
     _N.NOT_PROTECTED: replace(_RESTART, check=outages.unprotected).breaks("no server can take over"),
     _N.ERRANT_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.CONSISTENT, check=losses.errant_transactions, judge=servers.errant_unknown

@@ -25,7 +25,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import Flavor, GroupMemberState, GroupState
-from services.shared.topology.sources import Upstream, unpromotable_because, upstream_of
+from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
 _SAY_NO_ANSWER: Final = frozenset(kind for kind in FindingKind if kind.name.startswith(("DEAD_", "UNREACHABLE_")))
 """Findings of the decision table that already report that the server does not respond."""
@@ -367,10 +367,10 @@ def stranded(view: ClusterView) -> Iterator[Seen]:
     primary = view.primary
     if primary is None or not primary.leads:
         return
-    cut_off: list[tuple[Instance, Upstream]] = []
+    cut_off: list[tuple[Instance, Ancestry]] = []
     for instance in view.in_order():
         if instance.key != primary.key and view.sources[instance.key] and instance.reading.last_check_valid:
-            above = upstream_of(instance, view.at)
+            above = ancestry_of(instance, view.at)
             if above.complete and not above.includes(primary):
                 cut_off.append((instance, above))
     explained = {seen.instance for check in _OWN_THREADS for seen in check(view)} if cut_off else set()
@@ -379,7 +379,7 @@ def stranded(view: ClusterView) -> Iterator[Seen]:
             yield _why_stranded(replica, above, primary, view)
 
 
-def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: ClusterView) -> Seen:
+def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: ClusterView) -> Seen:
     """Return a result that names the server at which the chain of sources ends, and the reason."""
     top = above.servers[-1] if above.servers else view.at(view.sources[replica.key][0])
     end = top.key if top is not None else view.sources[replica.key][0]

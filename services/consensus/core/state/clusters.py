@@ -52,6 +52,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         partner: Server UUID of the declared co-primary; empty = none.
         forgotten: Oldest first, at most `MAX_FORGOTTEN`.
         drain: Removed by a new primary and by the end of its recovery; it may have expired before.
+        upstreams: Each a serialized `Upstream`, which only recovery and discovery interpret.
     """
 
     cluster_id: str
@@ -61,6 +62,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     partner: str = ""
     forgotten: tuple[ForgottenMember, ...] = ()
     drain: Drain | None = None
+    upstreams: tuple[bytes, ...] = ()
 
     @property
     def primary_uuid(self) -> str:
@@ -136,6 +138,7 @@ class ClusterRecords:
             forgotten=(*record.forgotten, *forgotten)[-MAX_FORGOTTEN:],
             pause=record.pause if command.pause is UNSET else command.pause,
             partner=record.partner if command.partner is UNSET else command.partner,
+            upstreams=record.upstreams if command.upstreams is UNSET else command.upstreams,
         )
         return self._store(index, self._with_notes(_without(record, ended), command.notes))
 
@@ -196,7 +199,8 @@ class ClusterRecords:
 
 def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
     members = tuple(member for member in record.members if member.server_uuid not in server_uuids)
-    return replace(record, members=members, partner="" if record.partner in server_uuids else record.partner)
+    partner = "" if record.partner in server_uuids else record.partner
+    return replace(record, members=members, partner=partner, upstreams=record.upstreams if members else ())
 
 
 def _after_publication(member: ClusterMember) -> ClusterMember:

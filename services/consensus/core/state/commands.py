@@ -221,6 +221,7 @@ class UpdateCluster(LogCommand, frozen=True):
     forgotten: tuple[str, ...] = ()
     pause: Pause | UnsetType | None = UNSET
     partner: str | UnsetType = UNSET
+    upstreams: tuple[bytes, ...] | UnsetType = UNSET
 
 
 class RegisterRecovery(LogCommand, frozen=True):

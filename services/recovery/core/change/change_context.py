@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -24,6 +25,9 @@ from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
+
+_OF_THREADS: Final = (ChangeKind.START_REPLICATION, ChangeKind.STOP_REPLICATION, ChangeKind.RESTART_REPLICATION)
+"""The changes that also apply to an upstream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +97,11 @@ class ChangeContext:
 
     def channel_of(self, instance: Instance) -> ReplicationChannel:
         """Return the named channel, or the only one."""
+        upstreams = instance.upstreams if self.request.kind in _OF_THREADS else ()
+        only = upstreams[0].name if len(upstreams) == 1 and not instance.channels else None
+        wanted = only if self.request.channel is None else self.request.channel
+        if (upstream := next((channel for channel in upstreams if channel.name == wanted), None)) is not None:
+            return upstream
         if not instance.channels:
             remedy = "" if instance.key == self.primary else f"; `primacy rejoin {instance.key}` creates one"
             raise Refused(ChangeRefusal.NOT_A_REPLICA, f"{instance.key} is not a replica: it has no channel{remedy}")

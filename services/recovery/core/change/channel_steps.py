@@ -23,7 +23,7 @@ from services.shared.topology.instance import Instance
 
 def channel_name(instance: Instance, channel: ReplicationChannel) -> str | None:
     """Return the channel name to use in statements; None: the instance has only one channel."""
-    return channel.name if len(instance.channels) > 1 else None
+    return channel.name if len(instance.channels) > 1 or instance.upstreams else None
 
 
 def was_running(channel: ReplicationChannel) -> bool:

@@ -14,13 +14,14 @@ from dataclasses import dataclass, replace
 
 from services.recovery.core.cluster import remedies
 from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
-from services.recovery.core.cluster.directory import sole_writer
+from services.recovery.core.cluster.directory import importing_writer, sole_writer
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.members import ClusterState, Members, Server
+from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.durability import awaited_servers
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.member import REPLACED, Role
-from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.situation import instance_of
 from services.shared.mysql.extra_transactions import is_logged_out_of_order
@@ -49,6 +50,8 @@ def _new_primary(members: Members) -> Instance | None:
     if state.open is not None or (primary is not None and primary.leads):
         return None
     writer = sole_writer(state.snapshot, state.cluster_id)
+    if writer is None and primary is None:
+        writer = importing_writer(state.snapshot, state.cluster_id)
     if writer is None or state.other_record(writer.server_uuid) is not None:
         return None
     if primary is None or (primary.instance is None and writer.server_uuid == primary.member.server_uuid):
@@ -169,6 +172,7 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
         yield from _restart(members, primary)
         yield from _findings(members)
     if primary.leads and not claimed:
+        yield from upstream_calls(members, primary)
         yield from _returns(members, primary)
         if members.state.is_drifting:
             yield members.action(Row.DRIFT, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy")
@@ -266,7 +270,9 @@ def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
         if may_rejoin and policy.rejoin_automatically:
             yield rejoin
             obstacle = _obstacle(members, rejoin)
-            may_rejoin = obstacle is None or obstacle.plan is None
+            may_rejoin = (
+                obstacle is None or obstacle.plan is None or obstacle.plan.refusal is PlanRefusal.TARGET_LAGGING
+            )
         if not may_rejoin and policy.rejoin_automatically and policy.rebuild_automatically:
             rebuilds.append(members.action(Row.REBUILD, RecoveryKind.REBUILD, server.key, reason, primary.key))
         elif server.role in (Role.DIVERGED, Role.COPYING):
@@ -300,7 +306,7 @@ def _obstacle(members: Members, action: Action) -> _Obstacle | None:
         return _Obstacle(blocked)
     if action.is_reported and not members.is_current(action.finding):
         return _Obstacle()
-    if action.is_fence or action.kind is RecoveryKind.RECONCILE:  # Nothing refuses these.
+    if action.is_fence or (action.kind is not None and action.kind.reconciles):  # Nothing refuses these.
         return None
     plan = members.state.plan(action)
     if plan.chosen is not None and (action.row is not Row.ADOPT or plan.chosen == action.target):
@@ -313,6 +319,8 @@ def _choose(members: Members, calls: list[Action | Wait]) -> Decision:
     decision = Decision(members.rows, is_settled=members.is_settled and not calls)
     if state.open is None:
         decision.notes, decision.removed = members.notes, members.removed
+        decision.upstreams = upstreams_to_record(members)
+        decision.is_settled &= decision.upstreams is None
     for call in calls:
         members.rows.add(call.row)
         if isinstance(call, Wait):
@@ -352,7 +360,7 @@ def _is_urgent(members: Members, action: Action) -> bool:
     """Return whether writes depend on a call more than on the open procedure."""
     running, primary = members.state.open, members.primary
     assert running is not None
-    if not (running.kind.attaches or running.kind in (RecoveryKind.RECONCILE, RecoveryKind.TOPOLOGY_CHANGE)):
+    if not (running.kind.attaches or running.kind.reconciles or running.kind is RecoveryKind.TOPOLOGY_CHANGE):
         return False
     if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
         awaited = awaited_servers(members.state.situation(primary.key))

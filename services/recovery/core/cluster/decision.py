@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from services.recovery.core.model.finding import BlockedFinding, Finding
 from services.recovery.core.model.member import Member
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -102,6 +103,7 @@ class Decision:
         fences: Servers that the open procedure must fence.
         cancels_changes: Servers with a finding for which an open topology change is cancelled.
         cancels_repairs: Servers for which an open rejoin, rebuild or reconciliation is cancelled, too.
+        upstreams: The upstreams to record; None = unchanged.
         is_settled: The decision stays empty until the record, the registry or more than a position changes.
     """
 
@@ -115,3 +117,4 @@ class Decision:
     cancels_repairs: list[InstanceKey] = field(default_factory=list)
     waits: list[Wait] = field(default_factory=list)
     is_settled: bool = False
+    upstreams: tuple[Upstream, ...] | None = None

@@ -5,18 +5,26 @@ Each function takes new readings of the servers, and raises `DeclarationRefused`
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate, Role
 from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.positions import applied_all
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.upstreams import channel_of, described, options_of, why_immovable
+
+_PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
+"""It becomes part of a file name, and must not lead to another file of a node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +164,68 @@ def partnership(record: PublishedPrimary, servers: Sequence[Instance], partner: 
         raise DeclarationRefused(f"{partner.key} is not a direct replica of {record.endpoint}")
     effect = f"{partner.key} is the co-primary of {record.endpoint}"
     return Declaration((effect,), RecordUpdate(partner=partner.server_uuid))
+
+
+def acceptance(
+    record: PublishedPrimary, servers: Sequence[Instance], name: str | None, password_name: str
+) -> Declaration:
+    """Accept an upstream with the options that it has on the primary, or else had on a former one."""
+    upstream = _upstream(record, name)
+    holders = (server for server in servers if server.reading.last_check_valid and channel_of(server, upstream))
+    holder = min(holders, key=lambda server: server.server_uuid != record.server_uuid, default=None)
+    channel = (holder and channel_of(holder, upstream)) or upstream.channel
+    if obstacle := why_immovable(channel, holder or servers[0], servers):
+        raise DeclarationRefused(f"{described(channel)} cannot move to another primary: {obstacle}")
+    if channel.settings is None or not channel.settings.user:
+        raise DeclarationRefused(f"the account of {described(channel)} is not known: store it in the channel")
+    password_name = password_name or upstream.password_name or channel.settings.user
+    if not _PASSWORD_NAME.fullmatch(password_name):
+        raise DeclarationRefused(
+            "the name of a password has only letters, digits, `.`, `_` and `-`: see --password-name"
+        )
+    accepted = Upstream(options_of(channel), UpstreamState.ACCEPTED, password_name, upstream.stopped)
+    effects = [
+        f"{described(channel)} moves with the role of the primary",
+        f"each node needs the password of {channel.settings.user} in the file upstream-{password_name},"
+        " beside mysql.password_file; `primacy status` reports a node that lacks it",
+    ]
+    if channel.settings.filters not in (None, ReplicationFilters()):
+        effects.append(
+            "its filters move too, but a restart keeps only those of the option file: add them on every member"
+        )
+    return Declaration(tuple(effects), _with_upstream(record, accepted))
+
+
+def removal(record: PublishedPrimary, primary: Instance | None, name: str | None, *, accept_loss: bool) -> Declaration:
+    """End an upstream. `primary` is a new reading; None: it is not known."""
+    upstream = _upstream(record, name)
+    channel = channel_of(primary, upstream) if primary is not None else None
+    if primary is not None and channel is not None and not (accept_loss or applied_all(primary, channel.source)):
+        raise DeclarationRefused(
+            f"{primary.key} has not applied all that it has received on {described(channel)}:"
+            " stop the writes there and try again; --accept-loss discards the rest"
+        )
+    effect = f"{described(upstream.channel)} is deleted from every member"
+    return Declaration((effect,), _with_upstream(record, replace(upstream, state=UpstreamState.REMOVED)))
+
+
+def _upstream(record: PublishedPrimary, name: str | None) -> Upstream:
+    named = [upstream for upstream in record.upstreams if name in (None, upstream.channel.name)]
+    if len(named) == 1:
+        return named[0]
+    if not record.upstreams:
+        raise DeclarationRefused(
+            f"no channel from outside the cluster was found on the primary {record.endpoint}: start it there first"
+        )
+    names = ", ".join(repr(upstream.channel.name) for upstream in record.upstreams)
+    raise DeclarationRefused(f"the upstreams of the cluster are {names}: name one with --channel")
+
+
+def _with_upstream(record: PublishedPrimary, changed: Upstream) -> RecordUpdate:
+    """Return the update for a changed upstream; earlier failures no longer delay its channel."""
+    upstreams = (changed if known.channel.name == changed.channel.name else known for known in record.upstreams)
+    delayed = (member for member in record.members if member.failed_kind is RecoveryKind.UPSTREAM)
+    return RecordUpdate(notes=tuple(member.without_back_off() for member in delayed), upstreams=tuple(upstreams))
 
 
 def forgetting(record: PublishedPrimary, servers: Sequence[Instance], endpoint: InstanceKey) -> Declaration:

@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.situation import instance_of
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
@@ -27,6 +28,23 @@ def sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
     if len(leaders) == 1 and leaders[0].server_uuid and _is_followed(snapshot, leaders[0]):
         return leaders[0]
     return None
+
+
+def importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
+    """Return the only writable server of a new cluster, if it has a replica, and all its sources are foreign.
+
+    Accounts are replicated, so a source that has never accepted primacy's is no member. Nor is an excluded one.
+    """
+    writers = [member for member in snapshot.members(cluster_id) if member.writable]
+    if len(writers) != 1 or not writers[0].replicating or not _is_followed(snapshot, writers[0]):
+        return None
+    (writer,) = writers
+    excluded = {endpoint.key for endpoint in writer.unread_endpoints if endpoint.excluded}
+    sources = (instance_of(snapshot, key) for key in writer.sources if key not in excluded)
+    are_foreign = all(
+        not source.server_uuid and source.reading.failure_kind is FailureKind.ACCESS_DENIED for source in sources
+    )
+    return writer if are_foreign else None
 
 
 def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:

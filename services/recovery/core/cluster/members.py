@@ -43,6 +43,7 @@ _CODES: Final = {
     RecoveryKind.REJOIN: "CanRejoin",
     RecoveryKind.REBUILD: "NeedsRebuild",
     RecoveryKind.RECONCILE: "DurabilityReduced",
+    RecoveryKind.UPSTREAM: "UpstreamNotRunning",
 }
 _CODES_OF_WAITS: Final = {
     Row.TWO_WRITERS: "SeveralPrimaries",

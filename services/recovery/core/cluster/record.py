@@ -29,6 +29,7 @@ _PAUSES: Final = {
     RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
+    RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
 }
 """The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
@@ -169,7 +170,7 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
         return role
-    if recovery.loss.gtid_set or extra_of(run.old_primary, run.successor) is None:
+    if recovery.loss.gtid_set or extra_of(run.situation().as_writer(run.old_primary), run.successor) is None:
         return Role.DIVERGED
     return Role.FENCED if role is Role.DEPOSED else role
 

@@ -183,7 +183,10 @@ def _at_one_moment(situation: Situation, *, crashes: bool) -> Iterator[Instance]
     if not is_replaced or not primary.takes_writes or has is None:
         return
     if not crashes:
-        yield replace(primary, executed_gtid_set=str(reduce(union, abandoned(situation, primary).values(), has)))
+        yield replace(
+            primary,
+            executed_gtid_set=str(reduce(union, abandoned(situation, primary, with_imports=True).values(), has)),
+        )
         return
     # What no replica had received when it was read was not acknowledged by one, or has arrived since.
     in_flight = has

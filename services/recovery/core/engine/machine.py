@@ -66,6 +66,7 @@ from services.recovery.core.procedures.reopen import reopen
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.procedures.switchover import switchover
+from services.recovery.core.procedures.upstream import reconcile_upstreams
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
@@ -88,10 +89,11 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: reopen,
     RecoveryKind.RESTARTED_PRIMARY: reopen,
     RecoveryKind.RECONCILE: reconcile,
+    RecoveryKind.UPSTREAM: reconcile_upstreams,
     RecoveryKind.RECONNECT: reconnect,
     RecoveryKind.TOPOLOGY_CHANGE: change_topology,
 }
-_CANCELLABLE: Final = (reconcile, failover, switchover, rejoin, rebuild, change_topology)
+_CANCELLABLE: Final = (reconcile, reconcile_upstreams, failover, switchover, rejoin, rebuild, change_topology)
 
 HOLDS: Final = {
     StepKind.FENCE: timedelta(seconds=5),
@@ -107,6 +109,7 @@ HOLDS: Final = {
     StepKind.MAKE_WRITABLE: timedelta(seconds=10),
     StepKind.SEMI_SYNC: timedelta(seconds=20),
     StepKind.CONFIGURE: timedelta(seconds=30),
+    StepKind.UPSTREAM: timedelta(seconds=30),
     StepKind.ATTACH: timedelta(seconds=30),
     StepKind.PREPARE: timedelta(seconds=30),
     StepKind.DETACH: timedelta(seconds=20),
@@ -354,6 +357,8 @@ class RecoveryMachine:
         if step.instance is None or not (
             step.enables_writes or step.discards_relay_log(self.run.server(step.instance))
         ):
+            return None
+        if step.kind is StepKind.UPSTREAM:  # The upstream sends the content of a relay log again.
             return None
         if step.kind is StepKind.CONFIGURE:  # It stops an applier only after the whole relay log is applied.
             return None
@@ -610,6 +615,7 @@ class RecoveryMachine:
         if step.kind not in (StepKind.FENCE, StepKind.VERIFY) or self.recovery.failed not in self._late_fences:
             return
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in self._results:
+            fence = replace(fence, reading=fence.reading and self.run.situation().as_writer(fence.reading))
             loss, extra = actual_loss(self.recovery, fence, self._results[verify.number].reading)
             self.run.update(loss=corrected(self.recovery.loss, loss), extra=extra)
 

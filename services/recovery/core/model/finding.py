@@ -11,6 +11,7 @@ from typing import Final
 from services.recovery.core.model.member import Member, Pause
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
+from services.shared.topology.channel import Upstream
 from services.shared.topology.key import InstanceKey
 
 RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {
@@ -156,6 +157,7 @@ class PublishedPrimary:
     partner: str = ""
     forgotten: frozenset[str] = frozenset()
     drain: Drain | None = None
+    upstreams: tuple[Upstream, ...] = ()
 
     def member(self, server_uuid: str) -> Member | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.channel import Upstream
 from services.shared.topology.key import InstanceKey
 
 
@@ -75,3 +76,4 @@ class RecordUpdate:
     pause: Pause | None = None
     resume: bool = False
     partner: str | None = None
+    upstreams: tuple[Upstream, ...] | None = None

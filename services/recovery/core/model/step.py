@@ -38,6 +38,7 @@ class StepKind(enum.Enum):
     CHOOSE = "choose"
     SEMI_SYNC = "semi_sync"
     CONFIGURE = "configure"
+    UPSTREAM = "upstream"
     CATCH_UP = "catch_up"
     DRAIN = "drain"
     PROMOTE = "promote"
@@ -162,6 +163,7 @@ class RecoveryKind(enum.Enum):
     DEAD_GROUP_MEMBER = "dead_group_member"
     TOPOLOGY_CHANGE = "topology_change"
     RECONCILE = "reconcile"
+    UPSTREAM = "upstream"
     READ_ONLY_PRIMARY = "read_only_primary"
     RESTARTED_PRIMARY = "restarted_primary"
     REJOIN = "rejoin"
@@ -183,11 +185,17 @@ class RecoveryKind(enum.Enum):
         return self in (RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 
     @property
+    def reconciles(self) -> bool:
+        """Whether it gives servers their desired state; it is safe to cancel at any step."""
+        return self in (RecoveryKind.RECONCILE, RecoveryKind.UPSTREAM)
+
+    @property
     def concerns_replicas(self) -> bool:
         return self not in (
             RecoveryKind.FORMER_PRIMARY,
             RecoveryKind.READ_ONLY_PRIMARY,
             RecoveryKind.RECONCILE,
+            RecoveryKind.UPSTREAM,
             RecoveryKind.REJOIN,
             RecoveryKind.REBUILD,
             RecoveryKind.TOPOLOGY_CHANGE,

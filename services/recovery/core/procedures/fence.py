@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from services.recovery.core.commands import FenceResult, GuardResult
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.operations import SetReadOnly, dialect_of
@@ -39,6 +41,7 @@ def fence(run: Run) -> Procedure[FenceResult]:
 def fence_and_compare(run: Run) -> Procedure[None]:
     fenced = yield from fence(run)
     verified = yield from execute(Step(0, StepKind.VERIFY, run.recovery.successor))
+    fenced = replace(fenced, reading=fenced.reading and run.situation().as_writer(fenced.reading))
     loss, extra = actual_loss(run.recovery, fenced, verified.reading)
     run.update(loss=loss, extra=extra)
 

@@ -35,6 +35,7 @@ from services.recovery.core.procedures.steps import (
     why_unprotected,
     with_events,
 )
+from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -166,6 +167,11 @@ def _roll_back(run: Run) -> Procedure[str]:
     if not in_doubt and any(step.enables_writes for step in rest):
         yield from stop_other_writers(run)
     results += yield Together(rest)
+    was_stopped = run.recovery.last_step(StepKind.UPSTREAM) or run.is_done(StepKind.FENCE, recovery.failed)
+    if was_stopped and not in_doubt and run.old_primary.reading.last_check_valid:
+        upstreams = upstream_steps(replace(run.old_primary, upstreams=()), run.policy.upstreams, is_primary=True)
+        rest += upstreams
+        results += yield Together(upstreams)
     problems = [
         f"; {step.instance} could not be rolled back: {result.error or result.outcome}"
         for step, result in zip((*first, *rest), results, strict=True)
@@ -211,10 +217,14 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
         if isinstance(published, PublishResult):
             run.update(epoch=published.epoch)
 
-    yield from _repoint(run, first)
+    # A channel that the promotion has left is stopped with all others, and may have the name of an upstream.
+    upstreams = upstream_steps(run.successor, run.policy.upstreams, is_primary=True, starts=True)
+    is_detached = promoted is not None and promoted.reading is not None and not promoted.reading.channels
+    yield from _repoint(run, first, upstreams if is_detached else ())
     yield from _repoint(run, last)
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))
+    yield from _settle(run, upstreams)
 
     is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication
     former = run.old_primary if is_unstarted else None
@@ -235,6 +245,10 @@ def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
         )
     semi_sync = recovery.last_step(StepKind.SEMI_SYNC)
     is_protected = semi_sync is None or semi_sync.state in (StepState.DONE, StepState.SKIPPED)
+    imports = recovery.last_step(StepKind.UPSTREAM, recovery.successor)
+    if imports is not None and imports.state is not StepState.DONE:
+        problem = f"{recovery.successor} does not import: {imports.error}"
+        return RecoveryState.SUCCEEDED_WITH_LOSSES, "; ".join(filter(None, (verified.error, problem)))
     if verified.done and is_protected and not recovery.lost_replicas:
         return RecoveryState.SUCCEEDED, ""
     return RecoveryState.SUCCEEDED_WITH_LOSSES, verified.error
@@ -249,10 +263,10 @@ def _followers(run: Run) -> list[InstanceKey]:
     return sorted(members - {*recovery.lost_replicas, recovery.successor})
 
 
-def _repoint(run: Run, replicas: Sequence[InstanceKey]) -> Procedure[None]:
+def _repoint(run: Run, replicas: Sequence[InstanceKey], beside: Sequence[Step] = ()) -> Procedure[None]:
     """Re-point replicas. Those whose new source has purged a part of their relay log are last, and apply it first."""
     waiting = [key for key in replicas if not run.is_done(StepKind.REPOINT, key) and _needs_relay_log(run, key)]
-    yield from _settle(run, [_repoint_step(run, key) for key in replicas if key not in waiting])
+    yield from _settle(run, [*(_repoint_step(run, key) for key in replicas if key not in waiting), *beside])
     if not waiting:
         return
     drains = [drain_step(run.server(key)) for key in waiting]

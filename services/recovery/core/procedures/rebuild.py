@@ -73,7 +73,7 @@ def _export_and_copy(run: Run) -> Procedure[None]:
 
 def _errant(run: Run) -> GtidSet | None:
     """Return what only the server has; MySQL sends a commit to replicas before it counts as executed."""
-    extra = extra_of(run.old_primary, run.successor)
+    extra = extra_of(run.situation().as_writer(run.old_primary), run.successor)
     return extra.without_uuids([run.successor.server_uuid]) if isinstance(extra, MysqlGtidSet) else extra
 
 

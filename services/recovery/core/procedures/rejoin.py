@@ -15,6 +15,7 @@ from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
+from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
@@ -74,6 +75,10 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{server.key} {silent}"
     if not primary.reading.last_check_valid or primary.read_only is not False:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key}, the current primary, is not writable"
+    if stays := why_upstream_stays(server, situation):
+        return PlanRefusal.VETO, stays
+    if server.upstreams and situation.automatic:
+        return PlanRefusal.VETO, f"{server.key} still has an upstream, which is removed first"
     if len(server.channels) > 1:
         return (
             PlanRefusal.NOT_SUPPORTED,
@@ -102,6 +107,9 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
     if extra is None:
         reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
         return PlanRefusal.QUARANTINED, f"{reason}: {rebuild}"
+    if extra and not situation.without_imports(extra):
+        reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
+        return PlanRefusal.TARGET_LAGGING, f"{reason}; if the import has ended: {rebuild}"
     if extra:
         is_harmless = known is not None and known.harmless and is_same_classification(known, extra)
         seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"

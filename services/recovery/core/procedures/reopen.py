@@ -17,6 +17,7 @@ from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.topology.instance import Instance
@@ -51,9 +52,11 @@ def plan_writable(situation: Situation) -> Plan:
     if primary.group is not None:
         reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
-    # A power cut can restore the channel that a promotion has removed. That of a co-primary stays.
+    # A power cut can restore the channel that a promotion has removed. That of the declared co-primary stays.
     sources = [instance_of(situation.snapshot, source) for source in primary.sources]
-    partner = next((source.key for source in sources if restarted and primary.key in source.sources), None)
+    partner = next(
+        (source.key for source in sources if restarted and source.server_uuid == situation.policy.partner != ""), None
+    )
     for source in sources:
         is_member = source.key in (situation.former_primaries or ()) or not silence(source)
         is_restored = restarted and is_member and source.cluster_id == primary.cluster_id and partner is None
@@ -63,6 +66,7 @@ def plan_writable(situation: Situation) -> Plan:
     steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     if sources and partner is None:
         steps.insert(0, step_on(primary, StepKind.DETACH, sequences.remove_channels(primary)))
+    steps += upstream_steps(primary, situation.policy.upstreams, is_primary=True, starts=restarted)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 
 

@@ -36,6 +36,7 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.steps import await_step, block_step, demote_step, preflight_steps
+from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import parse_gtid_set
@@ -88,6 +89,10 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
     if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
+        # An import continues while its server is read-only, and may use the channel that the primary needs next.
+        for release in release_steps(run.old_primary, run.policy.upstreams):
+            if not (released := (yield from execute(release))).done:
+                raise Abort(f"nothing was blocked: the upstreams of {primary.key} cannot move: {released.error}")
 
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
@@ -246,6 +251,8 @@ def _why_not_healthy(situation: Situation) -> Obstacle | None:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
     if primary.read_only is not False:
         return PlanRefusal.PRIMARY_READ_ONLY, f"{primary.key} is read-only, or its read_only is not known"
+    if stays := why_upstream_stays(primary, situation):
+        return PlanRefusal.VETO, stays
     return None
 
 

@@ -88,7 +88,7 @@ def _loss_by(
     """Return the loss that follows from one bound; `has` are the transactions of the successor."""
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
-    last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.primary)
+    last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
     seen = (last, logged, *(holding.replicated for holding in holdings.values()), *elsewhere)
     lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
 

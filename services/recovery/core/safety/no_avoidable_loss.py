@@ -88,11 +88,12 @@ def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
     )
 
 
-def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidSet]:
+def abandoned(situation: Situation, target: Instance, *, with_imports: bool = False) -> dict[InstanceKey, GtidSet]:
     """Return the primary's transactions that a server has not executed, by the reachable member that has them.
 
     Errant transactions do not count: they never were on the primary, and stay where they are. Nor do the waiting
     commits of a stalled primary: it cannot send what it has not synced, and has acknowledged none of them.
+    The primary keeps importing while it is read-only, so imported transactions do not count in a comparison with it.
     """
     cluster, primary = situation.cluster, situation.primary
     if situation.failed_uuid not in ("", primary.server_uuid):  # It has returned without its data.
@@ -104,6 +105,9 @@ def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidS
     }
     if target.key == primary.key:  # It may also have lost what it had inherited from earlier primaries.
         lacking = {holder: lost or _lost_of_record(situation, target, holder) for holder, lost in lacking.items()}
+    for holder, lost in lacking.items():
+        if lost and not with_imports and primary.key in (holder, target.key):
+            lacking[holder] = situation.without_imports(lost)
     if primary.stalled and shows_waiting_commits(situation):
         lacking.pop(primary.key, None)
     return {holder: transactions for holder, transactions in lacking.items() if transactions}

@@ -67,6 +67,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings, WaitCause
 from services.shared.topology.sources import with_sources
+from services.shared.topology.upstreams import with_upstreams
 from services.shared.topology.value import altered
 
 _MYSQL: Final = (
@@ -157,7 +158,8 @@ def _read_server(session: SqlSession, known: Instance) -> Instance:
         ),
     )
     state = replace(state, read_only_write_time=continued_write_time(known, state, now))
-    return with_sources(state, session.servers())
+    servers = session.servers()
+    return with_upstreams(with_sources(replace(state, upstreams=()), servers), servers)
 
 
 def read_settings(session: SqlSession, instance: Instance) -> Instance:
@@ -165,18 +167,22 @@ def read_settings(session: SqlSession, instance: Instance) -> Instance:
 
     Values that the server does not show (no performance schema, or no privilege to read it) stay as known.
     """
-    if session.dialect.mariadb or not instance.channels:
+    if session.dialect.mariadb or not (instance.channels or instance.upstreams):
         return instance  # Its replication status has them.
     try:
         connections, appliers, filters = session.query(*statements_of(session, Ahead.SETTINGS))
     except (PrivilegeMissing, StatementFailed):
         return instance
-    return replace(instance, channels=with_mysql_settings(instance.channels, connections, appliers, filters))
+    return replace(
+        instance,
+        channels=with_mysql_settings(instance.channels, connections, appliers, filters),
+        upstreams=with_mysql_settings(instance.upstreams, connections, appliers, filters),
+    )
 
 
 def _as_known(known: Instance, channels: tuple[ReplicationChannel, ...]) -> tuple[ReplicationChannel, ...]:
     """Return channels, with the last known values for what their status does not show."""
-    before = {channel.name: channel for channel in known.channels}
+    before = {channel.name: channel for channel in (*known.upstreams, *known.channels)}
     return tuple(_filled(channel, before[channel.name]) if channel.name in before else channel for channel in channels)
 
 

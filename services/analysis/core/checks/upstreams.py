@@ -1,0 +1,61 @@
+"""Checks for the channels that a cluster has from outside."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from services.analysis.core.view import ClusterView, Seen
+from services.shared.topology.channel import UpstreamState
+from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
+
+
+def not_accepted(view: ClusterView) -> Iterator[Seen]:
+    """Report the channels that would not continue on a new primary as they are, or have not."""
+    recorded = {upstream.channel.name: upstream for upstream in view.cluster.upstreams}
+    for server in view.in_order():
+        for channel in server.upstreams:
+            upstream, accept = recorded.get(channel.name), command_for("accept", view.name, channel)
+            state = UpstreamState.FOUND if upstream is None else upstream.state
+            if server is not view.primary:
+                if state is UpstreamState.FOUND:
+                    remedy = f"{accept} continues it on the primary; or {command_for('remove', view.name, channel)}"
+                    yield Seen(server.key, f"{described(channel)} has not moved to the new primary", remedy)
+            elif state is UpstreamState.REMOVED:
+                yield Seen(server.key, f"{described(channel)} was removed, but still exists", "see `primacy blockers`")
+            elif obstacle := why_immovable(channel, server, view.in_order()):
+                yield Seen(
+                    server.key, f"{described(channel)} would not move to a new primary", f"{obstacle}; then {accept}"
+                )
+            elif upstream is None or state is UpstreamState.FOUND:
+                yield Seen(server.key, f"{described(channel)} would not move to a new primary", accept)
+            elif upstream.channel.source not in (channel.source, channel.endpoint):
+                text = f"{described(channel)} would have the source {upstream.channel.source} on a new primary"
+                yield Seen(server.key, text, accept)
+
+
+def not_running(view: ClusterView) -> Iterator[Seen]:
+    """Report the accepted upstreams from which a working primary does not import, or only late."""
+    primary = view.primary
+    if primary is None or not primary.leads:
+        return
+    for upstream in view.cluster.upstreams:
+        if upstream.state is not UpstreamState.ACCEPTED:
+            continue
+        channel, name = channel_of(primary, upstream), described(upstream.channel)
+        option = f" --channel {upstream.channel.name}" if upstream.channel.name else ""
+        start = f"`primacy replication start {primary.key}{option}`"
+        if channel is None:
+            yield Seen(
+                primary.key, f"it lacks {name}", f"`primacy recoveries {view.name}` shows why it was not created"
+            )
+        elif is_stopped_by_hand(channel):
+            yield Seen(primary.key, f"{name} is stopped", f"{start}; or {command_for('remove', view.name, channel)}")
+        elif not channel.replicating:
+            number, error = (
+                (channel.sql_errno, channel.sql_error) if channel.sql_errno else (channel.io_errno, channel.io_error)
+            )
+            cause = f" (error {number}: {error})" if number else ""
+            yield Seen(primary.key, f"{name} does not import{cause}", f"remove the cause, then {start}")
+        elif channel.lag is not None and channel.lags(view.context.lag):
+            remedy = "check SHOW PROCESSLIST there for a long transaction or a lock"
+            yield Seen(primary.key, f"{name} is {channel.lag.total_seconds():.0f} s behind", remedy)

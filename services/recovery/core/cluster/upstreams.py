@@ -1,0 +1,51 @@
+"""Row 18 for upstreams: what the record learns about them, and which members differ from it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.members import Members, Server
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.upstream import upstream_steps
+from services.shared.topology.channel import Upstream, UpstreamState
+from services.shared.topology.upstreams import channel_of, is_stopped_by_hand, options_of
+
+
+def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
+    """Return the upstreams of the record as the readings show them; None: they are unchanged.
+
+    The options of an accepted one are changed only by an operator, because the nodes send a password to its source.
+    """
+    record, primary, state = members.record, members.primary, members.state
+    if (
+        record is None
+        or primary is None
+        or primary.reading is None
+        or not (record.upstreams or primary.reading.upstreams)
+    ):
+        return None
+    upstreams = {upstream.channel.name: upstream for upstream in record.upstreams}
+    for channel in primary.reading.upstreams:
+        known = upstreams.get(channel.name)
+        if known is None or known.state is UpstreamState.FOUND:
+            known = Upstream(options_of(channel))
+        is_working = primary.leads and not primary.has_restarted  # A restart or a fence stops threads, too.
+        upstreams[channel.name] = replace(known, stopped=is_stopped_by_hand(channel)) if is_working else known
+    servers = state.snapshot.members(state.cluster_id)
+    kept = tuple(
+        upstream
+        for _, upstream in sorted(upstreams.items())
+        if upstream.state is UpstreamState.ACCEPTED or any(channel_of(server, upstream) for server in servers)
+    )
+    return None if kept == record.upstreams else kept
+
+
+def upstream_calls(members: Members, primary: Server) -> Iterator[Action]:
+    """Yield a call for each member whose upstreams are not those of its role, the primary first."""
+    upstreams = members.record.upstreams if members.record is not None else ()
+    for server in (primary, *members.responding()) if upstreams else ():
+        if server.reading is not None and upstream_steps(server.reading, upstreams, is_primary=server is primary):
+            reason = "its upstreams differ from the record"
+            yield members.action(Row.DRIFT, RecoveryKind.UPSTREAM, server.key, reason, primary.key)

@@ -1,0 +1,116 @@
+"""Keeps the upstreams of a cluster on its primary, and on no other member. Pure.
+
+A channel continues on another server by GTID, so it has neither a gap nor a duplicate. Promotions move it themselves;
+this procedure does what they had to leave out, such as for a former primary that returns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from services.recovery.core.model.plan import NO_PROMOTION, Plan
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.operations import (
+    ConnectUpstream,
+    ExpectPassword,
+    Operation,
+    ResetReplica,
+    SetFilters,
+    StartReplica,
+    StopReplica,
+)
+from services.recovery.core.procedures.fence import require
+from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.situation import Situation
+from services.shared.mysql.change_source import ChannelConfig
+from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
+from services.shared.topology.instance import Instance
+from services.shared.topology.upstreams import channel_of, command_for, described
+
+
+def reconcile_upstreams(run: Run) -> Procedure[None]:
+    """Give one member the upstreams of its role."""
+    run.update(loss=NO_PROMOTION)
+    situation = run.situation(target=run.recovery.successor)
+    for step in run.decide(plan_upstreams(situation)).steps:
+        yield from require(step)
+    run.end(RecoveryState.SUCCEEDED)
+
+
+def plan_upstreams(situation: Situation) -> Plan:
+    """Plan the upstreams of the situation's server; its target is the primary, by default the same server."""
+    primary = situation.target or situation.failed
+    is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
+    steps = upstream_steps(situation.primary, situation.policy.upstreams, is_primary=is_primary, starts=is_resumed)
+    return situation.plan(primary, steps, NO_PROMOTION)
+
+
+def upstream_steps(
+    server: Instance, upstreams: Sequence[Upstream], *, is_primary: bool, starts: bool = False
+) -> list[Step]:
+    """Return the step that gives a server the upstreams of its role; none if it has them.
+
+    Args:
+        starts: Also start existing channels, because a restart or a recovery may have stopped them.
+    """
+    operations = [
+        operation
+        for upstream in upstreams
+        for operation in _operations(server, upstream, is_primary=is_primary, starts=starts)
+    ]
+    purpose = "has the upstreams of the cluster" if is_primary else "no longer imports"
+    return [step_on(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
+
+
+def release_steps(primary: Instance, upstreams: Sequence[Upstream]) -> list[Step]:
+    """Return the step that takes the upstreams from a working primary, if this node could create them again."""
+    accepted = (upstream for upstream in upstreams if upstream.state is UpstreamState.ACCEPTED)
+    checks = [ExpectPassword(upstream.password_name) for upstream in accepted]
+    steps = upstream_steps(primary, upstreams, is_primary=False)
+    return [replace(step, operations=(*checks, *step.operations)) for step in steps]
+
+
+def _operations(server: Instance, upstream: Upstream, *, is_primary: bool, starts: bool) -> Iterator[Operation]:
+    channel, name = channel_of(server, upstream), upstream.channel.name
+    if is_primary and upstream.state is UpstreamState.ACCEPTED:
+        if channel is None:
+            yield from _creation(upstream)
+        if (channel is None or starts) and not upstream.stopped:
+            yield StartReplica(channel=name)
+    elif channel is not None and upstream.state is not UpstreamState.FOUND:
+        yield from (StopReplica(channel=name), ResetReplica(name))
+    elif channel is not None and not is_primary and {channel.io_state, channel.sql_state} != {ThreadState.OFF}:
+        yield StopReplica(channel=name)
+
+
+def _creation(upstream: Upstream) -> Iterator[Operation]:
+    like = upstream.channel
+    config = ChannelConfig(
+        like.source,
+        like.name,
+        password="",
+        heartbeat_period=like.heartbeat_period,
+        sql_delay=like.sql_delay,
+        tls=like.tls,
+        settings=like.settings,
+    )
+    yield ConnectUpstream(config, password_name=upstream.password_name)
+    if (
+        like.settings is not None
+        and like.settings.filters is not None
+        and like.settings.filters != ReplicationFilters()
+    ):
+        yield SetFilters(like.name, like.settings.filters)
+
+
+def why_upstream_stays(server: Instance, situation: Situation) -> str:
+    """Return why a server must keep a channel from outside the cluster, with the remedy; empty if it has none such."""
+    decided = {
+        upstream.channel.name for upstream in situation.policy.upstreams if upstream.state is not UpstreamState.FOUND
+    }
+    for channel in server.upstreams:
+        if channel.name not in decided:
+            accept, remove = (command_for(verb, server.key, channel) for verb in ("accept", "remove"))
+            return f"{server.key} has {described(channel)}, which is not accepted as an upstream: {accept}, or {remove}"
+    return ""

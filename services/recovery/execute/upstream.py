@@ -1,0 +1,68 @@
+"""Creates, starts, stops and removes channels from outside the cluster. Runs in a thread, under the lease."""
+
+from __future__ import annotations
+
+from services.recovery.core.commands import StepResult
+from services.recovery.core.operations import (
+    ConnectUpstream,
+    ExpectPassword,
+    Operations,
+    ResetReplica,
+    SetFilters,
+    StopReplica,
+)
+from services.recovery.execute.accounts import PasswordMissing
+from services.recovery.execute.applier import end_waiting_appliers
+from services.recovery.execute.steps import AnyWork, StepFailed
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+
+
+def change_upstreams(work: AnyWork) -> StepResult:
+    """Send those operations of a step that the server still needs. It does not wait for a connection."""
+    step = work.command.step
+    _send(work, work.read(), step.operations)
+    return work.done(step.purpose, reading=work.read() if step.operations_of(ResetReplica) else None)
+
+
+def remove_upstreams(work: AnyWork, state: Instance) -> Instance:
+    """Remove the upstreams of a server that becomes a replica, and return it. A copy brings those of its donor."""
+    for channel in state.upstreams:
+        _send(work, state, (StopReplica(channel=channel.name), ResetReplica(channel.name)))
+    return work.read() if state.upstreams else state
+
+
+def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
+    present = {channel.name: channel for channel in state.upstreams}
+    applying = {name for name, channel in present.items() if channel.sql_state is ThreadState.ON}
+    for index, operation in enumerate(operations):
+        remaining, password = operations[index:], None
+        match operation:
+            case ExpectPassword(password_name=name):
+                _password(work, name, remaining)
+                continue
+            case StopReplica() | ResetReplica() if operation.channel not in present:
+                continue
+            case StopReplica() if not work.session.dialect.mariadb:
+                end_waiting_appliers(work, operation.channel)
+            case SetFilters() if operation.channel in applying:
+                continue
+            case ConnectUpstream(config=config) if config.name in present:
+                continue
+            case ConnectUpstream(config=config, password_name=name):
+                if any(channel.name == config.name for channel in state.channels):
+                    raise StepFailed(f"its channel {config.name!r} is still in use within the cluster", remaining)
+                password = _password(work, name, remaining)
+        try:
+            work.send_all(remaining[:1], remaining[1:], password)
+        except StepFailed:
+            if isinstance(operation, SetFilters):  # Without them, a start would import everything.
+                work.send_all((ResetReplica(operation.channel),))
+            raise
+
+
+def _password(work: AnyWork, name: str, remaining: Operations) -> str:
+    try:
+        return work.credentials.upstream_password(name)
+    except PasswordMissing as missing:
+        raise StepFailed(str(missing), remaining) from None

@@ -1,0 +1,112 @@
+"""Upstreams: channels from servers outside a cluster, such as imports. See `docs/how-to/upstreams.md`. Pure.
+
+Every reading separates them from the other channels of its server. A primary that imports is therefore a server without
+a source for all rules, and the server from which it imports is neither probed nor changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+
+from services.shared.mysql.extra_transactions import newest_by_server
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, ThreadState, Upstream
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import Flavor
+from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.value import altered
+
+
+def separated(server: Instance, is_upstream: Callable[[ReplicationChannel], bool]) -> Instance:
+    """Return a server with each of its channels in `upstreams` or in `channels`."""
+    every = sorted((*server.channels, *server.upstreams), key=lambda channel: channel.name)
+    upstreams = tuple(channel for channel in every if channel.names_source and is_upstream(channel))
+    if upstreams == server.upstreams:
+        return server
+    channels = tuple(channel for channel in every if channel not in upstreams)
+    is_left_over = server.channels_left_over and bool(channels)
+    return altered(server, channels=channels, upstreams=upstreams, channels_left_over=is_left_over)
+
+
+def with_upstreams(reading: Instance, snapshot: TopologySnapshot) -> Instance:
+    """Return a new reading, which has all channels in `channels`, with the upstreams of a topology separated."""
+    known = snapshot.at(reading.key) or reading
+    cluster = snapshot.clusters.get(known.cluster_id)
+    listed = (*known.upstreams, *(upstream.channel for upstream in (cluster.upstreams if cluster else ())))
+
+    def is_upstream(channel: ReplicationChannel) -> bool:
+        source = snapshot.at(channel.source)
+        is_member = source is not None and source.cluster_id == known.cluster_id
+        return not is_member and any(is_same_channel(channel, other) for other in listed)
+
+    return separated(altered(reading, upstreams=()), is_upstream) if listed else reading
+
+
+def is_same_channel(channel: ReplicationChannel, other: ReplicationChannel) -> bool:
+    """Return whether two servers have the same upstream. Replicas use the default channel too, so its source counts."""
+    has_same_source = not {channel.source, channel.endpoint}.isdisjoint((other.source, other.endpoint))
+    return channel.name == other.name and (bool(channel.name) or has_same_source)
+
+
+def channel_of(server: Instance, upstream: Upstream) -> ReplicationChannel | None:
+    """Return the channel that a server has for an upstream of its cluster."""
+    return next((channel for channel in server.upstreams if channel.name == upstream.channel.name), None)
+
+
+def options_of(channel: ReplicationChannel) -> ReplicationChannel:
+    """Return what defines a channel on any server, without its state."""
+    return ReplicationChannel(
+        channel.endpoint,
+        channel.name,
+        sql_delay=channel.sql_delay,
+        gtid_positioning=channel.gtid_positioning,
+        heartbeat_period=channel.heartbeat_period,
+        tls=channel.tls,
+        settings=channel.settings,
+    )
+
+
+def is_stopped_by_hand(channel: ReplicationChannel) -> bool:
+    return ThreadState.OFF in (channel.io_state, channel.sql_state) and not (channel.io_errno or channel.sql_errno)
+
+
+def described(channel: ReplicationChannel) -> str:
+    """Return a channel as the subject of a sentence."""
+    name = f"channel {channel.name!r}" if channel.name else "default channel"
+    return f"the {name} from {channel.endpoint}"
+
+
+def command_for(verb: str, cluster: object, channel: ReplicationChannel) -> str:
+    """Return `primacy upstream VERB` for a channel, as remedies quote it."""
+    return f"`primacy upstream {verb} {cluster}{f' --channel {channel.name}' if channel.name else ''}`"
+
+
+def why_immovable(channel: ReplicationChannel, server: Instance, members: Iterable[Instance]) -> str:
+    """Return why an upstream of a server could not continue on another member, with the remedy; empty if it could."""
+    is_mariadb, settings = server.flavor is Flavor.MARIADB, channel.settings
+    if not channel.gtid_positioning:
+        option = "MASTER_USE_GTID = slave_pos" if is_mariadb else "SOURCE_AUTO_POSITION = 1"
+        return f"it replicates without GTIDs, and only this server knows its position: set {option}"
+    if settings is not None and settings.source_auto_failover:
+        return "it changes its source by itself: set SOURCE_CONNECTION_AUTO_FAILOVER = 0"
+    if not is_mariadb:
+        return ""
+    if not channel.name and settings is not None and settings.filters not in (None, ReplicationFilters()):
+        return "its filters would also apply to replication within the cluster: create it again with a name"
+    logged = newest_by_server(server.mariadb_gtid_state.binlog_state if server.mariadb_gtid_state else "")
+    domains = {domain for domain, writer in logged if writer == channel.source_server_id}
+    for member in members:
+        if member.settings is not None and member.settings.gtid_domain_id in domains:
+            return (
+                f"it imports GTID domain {member.settings.gtid_domain_id}, in which {member.key} writes too, so one"
+                " position cannot describe both: give all members another gtid_domain_id"
+            )
+    return ""
+
+
+def written_by(members: Collection[Instance], transactions: GtidSet) -> GtidSet:
+    """Return the transactions that members wrote themselves, without imported ones; on MariaDB, their domains."""
+    if isinstance(transactions, MariadbGtidSet):
+        imported = transactions.without_servers(member.server_id for member in members)
+        return transactions.without_domains(imported.domains())
+    return transactions.only_uuids(member.server_uuid for member in members)
