@@ -10,7 +10,7 @@ Modes: `kill` kills the primary with SIGKILL, `stop` hangs it with SIGSTOP and w
 a replica, back and forth; `positions` is the same where nobody uses GTIDs. `haproxy` is `kill` with a second
 application behind a real HAProxy, `client` with one whose SQLAlchemy engine uses `primacy.client`. `telemetry` is
 `kill`, in turn without telemetry and with traces and metrics sent to an OpenTelemetry receiver on this machine.
-`FLAVOR=mariadb` measures MariaDB.
+`FLAVOR=mariadb` measures MariaDB. `DURABILITY=strict` sets that policy, and each fault waits until it is in force.
 
 `AGENT=1` measures each flavour with and without an agent on the primary's host, with the profile and with `small`, and
 ends with a table of the medians.
@@ -42,6 +42,7 @@ from typing import Final
 
 import grpc
 import psutil
+from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from benchmarks.handover import hand_over_again_and_again
@@ -49,6 +50,7 @@ from benchmarks.late import LateFailover
 from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
 from benchmarks.report import percentile, progress, report, report_value, table
 from benchmarks.writable import WritableWatch
+from services.shared.registry.policy import Durability
 from tests.support.agent import agent_of
 from tests.support.behind_haproxy import behind_haproxy
 from tests.support.engine_writer import writing_with_client
@@ -56,6 +58,7 @@ from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.lab.replication import switch_gtid_off
 from tests.support.lab.writer import Outage, Writer, write_until_refused
+from tests.support.outcome import assert_conditions
 from tests.support.receivers import Figures as ReceivedMetrics
 from tests.support.receivers import Spans, otlp_receiver
 from tests.support.suite import Suite, SuiteNode
@@ -117,6 +120,7 @@ class Setup:
     facts: Mapping[str, object] = field(default_factory=dict)
     telemetry: bool = False
     agent: bool = False
+    durability: str = field(default_factory=lambda: os.environ.get("DURABILITY", ""))
 
     async def deploy(self, lab: Lab) -> Fleet:
         """Start a fleet."""
@@ -223,6 +227,9 @@ async def _measure(setup: Setup, figures: Figures) -> None:
             figures.configuration = {"profile": setup.profile.name, "semi_sync": setup.semi_sync}
             figures.configuration |= await read_configuration(fleet)
             async with Suite(fleet, Path(directory), settings=settings, default_timers=True) as suite:
+                if setup.durability:
+                    figures.configuration["durability"] = setup.durability
+                    await suite.set_policy(durability=Durability[setup.durability.upper().replace("-", "_")])
                 if setup.mode in _SWITCHOVERS:
                     conditions = figures.configuration | median_usage([await read_usage(fleet.primary)])
                     await hand_over_again_and_again(suite, fleet, setup.runs, setup.mode, conditions)
@@ -274,6 +281,9 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
     mode = setup.mode
     await suite.settled(fleet)
     primary, leader = fleet.primary, await suite.leader()
+    if setup.durability:
+        await eventually(lambda: _has_durability_state(leader, primary), within=90, message=suite.logs)
+        await assert_conditions(leader, set(), within=90)
     async with AsyncExitStack() as stack:
         if setup.agent:
             await stack.enter_async_context(agent_of(suite, primary.directory / "agent", primary))
@@ -318,6 +328,11 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
     figures.phases_ms["suspect"].append(_suspect_ms(recovery, killed))
     successor = next(each for each in fleet if each.endpoint == outage.first.endpoint)
     figures.lost.append(len(await writer.lost_ids(successor)))
+
+
+async def _has_durability_state(node: SuiteNode, primary: LabInstance) -> bool:
+    listed = await node.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
+    return any(state.primary == primary.endpoint for state in listed.durability_states)
 
 
 async def _ended(suite: Suite, failed: str, killed: float) -> recovery_pb2.Recovery | None:
