@@ -20,7 +20,7 @@ from services.consensus.core.state.machine import Machine
 from services.recovery.core import operations as op
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
-from services.recovery.core.model.step import RecoveryState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.messages.convert import record_from_proto
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet
 from services.shared.runtime.nodes import Service
@@ -154,6 +154,8 @@ class Checker:
 
     def _before_writes(self, cluster: Cluster, server: Server, recovery: Recovery, *, is_automatic: bool) -> None:
         self.observe()
+        for promotion in self._promotions.values():  # The guards below judge whether it may write again.
+            promotion.replaced = None if promotion.replaced is server else promotion.replaced
         age_s = self.world.now_s - self.world.moment_of(recovery.start_time) if recovery.start_time else 0
         known = [member for member in cluster.members if member is not server and member not in cluster.strays]
         steady = [member for member in known if self._duration_s(("reachable", member)) > age_s + _NOTICE_S]
@@ -249,6 +251,10 @@ class Checker:
         if promotion is not None and recovery.state is RecoveryState.SUCCEEDED:
             self.world.spawn(self._check_success(recovery))
         former = self.world.server_at(recovery.failed)
+        is_reopened = recovery.kind is RecoveryKind.RESTARTED_PRIMARY and former is not None
+        if is_reopened and loss is not None and loss.state is LossState.UNKNOWN:
+            for cluster in self.clusters:  # The record has stated what the restart may have cost.
+                cluster.owed -= cluster.destroyed
         if recovery.extra is not None and recovery.extra.never_acknowledged and former is not None:
             writes = self.cluster_of(former).writes
             logged = (writes[entry.row] for entry in former.data.history if entry.row in writes)

@@ -345,7 +345,7 @@ class _Call:
         except grpc.aio.AbortError:
             self._respond(server, partial(self._end, self._status))
         finally:
-            del server.calls[self]
+            server.calls.pop(self, None)
 
     def _respond(self, server: Process, arrive: Callable[[], None]) -> None:
         if server.is_alive:

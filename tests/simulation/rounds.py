@@ -203,13 +203,24 @@ async def _follow_remedies(fleet: Fleet) -> None:
         for line in commands:
             fleet.checker.on_fault()
             fleet.checker.accepts_loss = "--accept-loss" in line
-            is_accepted = await primacy.run(line)
+            is_accepted = await primacy.run(line) or await _follow_refusal(fleet, line)
             if is_accepted and gives_up_writes(remedies, line):
                 fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
             fleet.checker.accepts_loss = False
     if not _is_whole(fleet):
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
+
+
+async def _follow_refusal(fleet: Fleet, line: str) -> bool:
+    """Do what the refusal of a command advises; return whether that, or else the repeated command, was accepted."""
+    primacy = fleet.workstation
+    advised = (command for commands in alternatives(primacy.refusal) for command in commands if command != line)
+    advice = next(advised, "")
+    if not (advice and _is_sensible(fleet, [advice]) and await primacy.run(advice)):
+        return False
+    await _settle(fleet, _REMEDY_S)
+    return not advice.startswith("policy") or await primacy.run(line)
 
 
 async def _upgrade(fleet: Fleet, remedies: Sequence[str]) -> bool:

@@ -132,13 +132,14 @@ def gives_up_writes(remedies: Sequence[str], line: str) -> bool:
 
 
 class Workstation:
-    """A host outside the sites, from which an operator calls the nodes."""
+    """A host outside the sites, from which an operator calls the nodes; `refusal` is the last command's error."""
 
     def __init__(self, installation: Installation, nodes: Sequence[Node]) -> None:
         self._world = installation.world
         self._world.sites[HOST] = "office"
         self._process = installation.process_on(HOST)
         self._nodes = nodes
+        self.refusal = ""
 
     async def run(self, line: str) -> bool:
         """Run `primacy LINE`, without waiting for a recovery that it starts; return whether it was accepted."""
@@ -146,6 +147,7 @@ class Workstation:
         assert call is not None, line
         problem = await self._process.spawn(self._send(*call))
         self._world.note(f"primacy {line}{problem and f': {problem[:200]}'}")
+        self.refusal = problem
         return not problem
 
     async def insist(self, line: str) -> None:

@@ -196,8 +196,16 @@ class Channel:
             if transaction.server_id == self.received.server_id and transaction.number >= self.received.number:
                 first = index + (transaction.number == self.received.number)
                 return first if first >= first_kept else None
-        is_equal = log.replicated is not None and log.replicated.mariadb_gtid == self.received.mariadb_gtid
-        return len(log.history) if is_equal else None
+        if log.replicated is None or log.replicated.mariadb_gtid != self.received.mariadb_gtid:
+            return None
+        # The source has applied that transaction without logging it, so it starts with the first one of its own.
+        number = self.received.number
+        own = (
+            index
+            for index, transaction in enumerate(log.history)
+            if transaction.server_id == source.server_id and transaction.number > number
+        )
+        return max(first_kept, next(own, len(log.history)))
 
     def _has(self, transaction: Transaction) -> bool:
         return transaction in self._server.data.executed or transaction in self._server.data.retrieved

@@ -17,7 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import extra_of, lost_own, why_cannot_catch_up
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
@@ -318,6 +318,7 @@ def broken(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         number, text, thread = _error(channel)
         if not number:
+            yield from _skips_its_own(replica, channel, view)
             continue
         remedy = f"remove the cause, then `primacy replication start {replica.key}`"
         source = view.at(channel.source)
@@ -327,7 +328,20 @@ def broken(view: ClusterView) -> Iterator[Seen]:
             remedy += f"; or `primacy rebuild {replica.key}` replaces its data, if its source lacks what it needs"
         elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
             remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
+        elif thread == "applier":
+            remedy += f"; or `primacy rebuild {replica.key}` replaces its data, if its rows differ"
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
+
+
+def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
+    """Yield a restored former primary: its threads run, but they discard the events with its own server ID."""
+    primary = view.primary
+    # A MariaDB position passes over them, so only a GTID set keeps the gap.
+    if primary is None or primary.sources or replica.flavor is not Flavor.MYSQL or channel is not replica.channels[0]:
+        return
+    if replica.replicating and replica.server_uuid != primary.server_uuid and (own := lost_own(replica, primary)):
+        remedy = view.after_upgrade(replica, f"`primacy rebuild {replica.key}` replaces its data")
+        yield Seen(replica.key, f"it has lost its own transactions {own}, and replication skips them", remedy)
 
 
 def not_receiving(view: ClusterView) -> Iterator[Seen]:

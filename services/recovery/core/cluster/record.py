@@ -18,7 +18,7 @@ from services.recovery.core.model.member import REPLACED, Member, Role
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -171,6 +171,8 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
         return role
     if recovery.loss.gtid_set or extra_of(run.situation().as_writer(run.old_primary), run.successor) is None:
+        return Role.DIVERGED
+    if recovery.kind.attaches and why_cannot_catch_up(run.old_primary, run.successor):
         return Role.DIVERGED
     return Role.FENCED if role is Role.DEPOSED else role
 

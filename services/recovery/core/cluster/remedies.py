@@ -86,7 +86,8 @@ def of_refusal(action: Action, plan: Plan) -> Closed:
     if action.row is Row.ADOPT:
         remedy = (
             f"`primacy adopt {action.target} --accept-loss` keeps it, and gives up what it lacks; or"
-            f" `primacy read-only {action.target} on` gives up what only it has"
+            f" `primacy read-only {action.target} on` gives up what only it has; or"
+            f" `primacy split {action.target} --name NEW` keeps it as a cluster of its own"
         )
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
     if not action.is_reported and any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):

@@ -30,7 +30,7 @@ from services.recovery.core.operations import (
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.situation import Situation, instance_of
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -104,6 +104,13 @@ def _goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
             goal = desired(situation, primary, server, direct=primary.key in server.sources)
             if goal and (is_enforced or is_disturbed(situation, server)):
                 yield server, goal
+            elif server.key != primary.key and _waits_in_vain(situation, server):
+                yield server, SetSemiSync(source=False, replica=server.semi_sync.replica_enabled)
+
+
+def _waits_in_vain(situation: Situation, replica: Instance) -> bool:
+    """Return whether an applier waits for ever for replicas of its own, as after a start with a shared option file."""
+    return never_falls_back(replica.semi_sync) and not situation.snapshot.direct_replicas(replica.key)
 
 
 def _steps(situation: Situation) -> Iterator[Step]:
