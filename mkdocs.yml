@@ -48,6 +48,7 @@ nav:
           - how-to/policies.md
           - how-to/registry.md
       - Change servers:
+          - how-to/planned-work.md
           - how-to/switchover.md
           - how-to/by-hand.md
           - how-to/upstreams.md

@@ -37,6 +37,14 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "cancel": "recoveries:cancel",
         "acknowledge": "recoveries:acknowledge",
     },
+    "Patch, add and retire servers": {
+        "roll": "planned_work:roll",
+        "drain": "planned_work:drain",
+        "undrain": "planned_work:undrain",
+        "add": "planned_work:add",
+        "retire": "planned_work:retire",
+        "drill": "planned_work:drill",
+    },
     "Repair and move replicas": {
         "rejoin": "switchover:rejoin",
         "rebuild": "switchover:rebuild",

@@ -35,6 +35,7 @@ from primacy.recovery.v1 import (
     export_pb2_grpc,
     health_pb2_grpc,
     notification_pb2_grpc,
+    planned_work_pb2_grpc,
     recovery_pb2,
     recovery_pb2_grpc,
     topology_pb2_grpc,
@@ -105,6 +106,7 @@ RECOVERY: Final = Api(Service.RECOVERY, recovery_pb2_grpc.RecoveryServiceStub)
 HEALTH: Final = Api(Service.RECOVERY, health_pb2_grpc.HealthServiceStub)
 TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
 CLUSTERS: Final = Api(Service.RECOVERY, cluster_pb2_grpc.ClusterServiceStub)
+PLANNED_WORK: Final = Api(Service.RECOVERY, planned_work_pb2_grpc.PlannedWorkServiceStub)
 EXPORTS: Final = Api(Service.RECOVERY, export_pb2_grpc.ExportServiceStub)
 NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
 GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)

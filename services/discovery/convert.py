@@ -13,7 +13,7 @@ from services.discovery.core.history import HistoryEvent
 from services.discovery.core.model import DirectoryEntry, ForgottenMember, PoolState, Status
 from services.discovery.core.naming import HostName
 from services.discovery.core.selection import InstanceFilter
-from services.shared.runtime.mapping import duration_to_proto, mapping
+from services.shared.runtime.mapping import duration_to_proto, mapping, time_from_proto
 from services.shared.topology.convert import (
     instance_from_proto,
     instance_to_proto,
@@ -21,7 +21,7 @@ from services.shared.topology.convert import (
     key_to_proto,
     upstream_from_proto,
 )
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 
 
@@ -75,6 +75,12 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
             member.server_uuid.lower()
             for member in record.members
             if record.upstreams and member.role == member.ROLE_REPLICA
+        ),
+        drained=tuple(
+            (key_from_proto(server.endpoint), Downtime(server.owner, server.reason, end_time, is_drain=True))
+            for server in record.planned_work.drained
+            if server.endpoint != primary.endpoint
+            for end_time in [time_from_proto(server.end_time)]
         ),
     )
 

@@ -26,6 +26,7 @@ from services.recovery.core.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.mysql.logins import LoginChecks
+from services.recovery.execute.mysql.provision import provision
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.integrations.hooks.caller import open_hook_channel
 from services.recovery.integrations.notifications.messages import (
@@ -40,7 +41,7 @@ from services.recovery.integrations.publish.stores import (
 )
 from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
-from services.shared.mysql.connect import KeyPins
+from services.shared.mysql.connect import ConnectionSettings, KeyPins
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.configuration import read_settings
 from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
@@ -153,6 +154,9 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         finally:
             executor.stop()
 
+    def reader_connection() -> ConnectionSettings:
+        return settings.connection(settings.connect_timeout, reader=True)
+
     ports = RecoveryPorts(
         open_channel=partial(open_channel, settings=settings),
         open_hook_channel=partial(open_hook_channel, settings),
@@ -161,6 +165,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         open_executor=open_executor,
         logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
         gateway_routers=partial(gateway_routers, settings),
+        provision=lambda keys: partial(provision, replace(inputs.reach.connection, pins=keys), reader_connection),
         telemetry=telemetry,
         hooks=inputs.hooks,
         targets=inputs.targets,

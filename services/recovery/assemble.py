@@ -18,12 +18,14 @@ from primacy.recovery.v1 import (
     health_pb2_grpc,
     node_report_pb2_grpc,
     notification_pb2_grpc,
+    planned_work_pb2_grpc,
     recovery_pb2_grpc,
     topology_pb2_grpc,
 )
 
 from services.recovery.api.agent_server import AgentRenewals, AgentServicer
 from services.recovery.api.cluster_server import CLUSTER_SERVICE_NAME, ClusterServicer
+from services.recovery.api.planned_work_server import PLANNED_WORK_SERVICE_NAME, PlannedWorkServicer
 from services.recovery.api.recovery_server import (
     ERROR_DOMAIN,
     ERRORS,
@@ -47,9 +49,11 @@ from services.recovery.clients.nodes import GroupWatch, Logins
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
 from services.recovery.controller.declarations import Declarations
+from services.recovery.controller.drills import Drills
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
@@ -84,7 +88,7 @@ from services.recovery.integrations.publish.stores import (
     wanted_of,
 )
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.ports import Executor, SideEffectHandler, SideEffectHandlers
+from services.recovery.ports import Executor, Provision, SideEffectHandler, SideEffectHandlers
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
 from services.shared.runtime.assembly import Api, OpenChannel, SetServing
@@ -100,6 +104,7 @@ _SERVICES: Final = (
     SERVICE_NAME,
     TOPOLOGY_SERVICE_NAME,
     CLUSTER_SERVICE_NAME,
+    PLANNED_WORK_SERVICE_NAME,
     NOTIFICATION_SERVICE_NAME,
     HEALTH_SERVICE_NAME,
 )
@@ -115,6 +120,7 @@ class RecoveryPorts:
             keys of servers.
         logins: Returns the checks of this node's accounts on the servers.
         gateway_routers: Returns the routers that the gateway of this node knows; None if it is not healthy.
+        provision: Returns the function that prepares a blank server.
         hooks: Returns the hooks that are configured now.
         targets: Returns the targets of notifications that are configured now.
     """
@@ -126,6 +132,7 @@ class RecoveryPorts:
     open_executor: Callable[[NodeState, KeyPins], AbstractContextManager[Executor]]
     logins: Callable[[RecoveryNode, KeyPins], Logins]
     gateway_routers: Callable[[], Awaitable[Mapping[str, str] | None]]
+    provision: Callable[[KeyPins], Provision]
     telemetry: Telemetry
     hooks: Callable[[], Hooks]
     targets: Callable[[], tuple[Target, ...]]
@@ -254,10 +261,14 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             telemetry.meter, lambda: stores.right, lambda: node_state.open_count, lambda: len(app.known_blocked)
         )
 
+        monitoring = DiscoveryClient(discovery)
+        declarations = Declarations(app, consensus, monitoring)
+        planned_work = PlannedWorkRequests(app, consensus, monitoring, declarations, ports.provision(keys))
+
         def add_servicers(server: grpc.aio.Server) -> None:
             topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
             recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
-            declarations = Declarations(app, consensus, DiscoveryClient(discovery))
+            planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(PlannedWorkServicer(planned_work), server)
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(HealthServicer(health, node_state.cluster_of), server)
@@ -279,6 +290,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                     apart(partial(notifier.watch, events, lost_quorum)),
                     apart(partial(lift_blocks, node)),
+                    apart(Drills(app, planned_work, health.clusters).run),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),
                 ):

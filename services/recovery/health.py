@@ -31,7 +31,13 @@ from services.recovery.core.health.verdict import analysed_conditions, cluster_h
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
-from services.recovery.messages.convert import pause_to_proto, rehearsal_to_proto, roles_to_proto
+from services.recovery.messages.convert import (
+    pause_to_proto,
+    planned_work_to_proto,
+    promotion_to_proto,
+    rehearsal_to_proto,
+    roles_to_proto,
+)
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.mapping import duration_to_proto, time_to_proto
@@ -247,6 +253,7 @@ class HealthMonitor:
             *filter(None, [self._logins.get(cluster_id)]),
             *readiness.gate_problems(self._blocked.get(cluster_id, ()), gates),
             *shared.obstacles,
+            *(readiness.overdue_drains(published.planned_work, now) if published else ()),
             *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
         )
         rehearsed = None
@@ -274,6 +281,10 @@ class HealthMonitor:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))
             health.upstreams.extend(map(upstream_to_proto, published.upstreams))
+            if (planned_work := planned_work_to_proto(published.planned_work)).ByteSize():
+                health.planned_work.CopyFrom(planned_work)
+            if published.recovery_id:
+                health.last_promotion.CopyFrom(promotion_to_proto(published, state.records.get(published.recovery_id)))
         if (pause := state.pause_of(cluster_id, now)) is not None:
             health.pause.CopyFrom(pause_to_proto(pause))
         for key, report in reports.items():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Protocol
 
@@ -163,6 +163,23 @@ class Monitoring(Protocol):
     async def forget(self, endpoint: InstanceKey) -> bool:
         """Stop monitoring a server; return whether it was monitored, or raise `DependencyUnavailable`."""
 
+    async def discover(self, endpoint: InstanceKey) -> str:
+        """Read a server now, and monitor it; return why it cannot be read, empty = it can."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminLogin:
+    """The account of the administrator of a blank server."""
+
+    user: str
+    password: str = field(repr=False)
+
+
+Provision = Callable[
+    [InstanceKey, AdminLogin, Instance, Sequence[Instance], LeaseGuard], Coroutine[Any, Any, Sequence[str]]
+]
+"""Prepares a blank server for a cluster, given its primary and its members. Returns what was done, one sentence each,
+or raises `WorkRefused` or `DependencyUnavailable`."""
 
 SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResult]]
 """Runs a command that does not concern a server; ends within its hold. `LeaseLost`: nothing was done."""

@@ -108,6 +108,10 @@ class Action(enum.StrEnum):
     DOWNTIME = enum.auto()
     RESTART_IN_DOWNTIME = enum.auto()
     PROMOTE_WITHOUT_NODES = enum.auto()
+    ROLL = enum.auto()
+    DRAIN = enum.auto()
+    RETIRE = enum.auto()
+    ADD_BLANK = enum.auto()
     MOVE_TO_OTHER_CLUSTER = enum.auto()
     SPLIT = enum.auto()
 

@@ -9,6 +9,7 @@ from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
 from services.shared.runtime.nodes import Service
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from tests.faults.plan import Action
 from tests.simulation.cluster import Cluster
@@ -17,6 +18,7 @@ from tests.simulation.model.data import Data
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.node import SITES, Node
+from tests.simulation.promises import health_of
 from tests.simulation.scenario import Event
 from tests.support.lab.topology import InstanceSpec
 
@@ -323,6 +325,51 @@ class Nemesis:
                 await self._chance.choice((self.shut_down, self.shut_down, self.return_empty))(server)
                 self._changed()
                 await asyncio.sleep(self._chance.choice((0.06, 0.3)))
+
+    async def roll(self, _: Server) -> None:
+        """Restart every server in a roll. The operator repeats a roll that stops, and in the end gives it up."""
+
+        async def restart(endpoint: InstanceKey) -> None:
+            if (server := self._world.server_at(endpoint)) is not None and server.runs:
+                self._world.note(f"restart {server}")
+                await server.shut_down()
+                self._changed()
+                await asyncio.sleep(self._chance.uniform(0.1, 4))
+                server.start()
+                self._changed()
+
+        for _attempt in range(2):
+            if not await self._primacy.roll(self._cluster.cluster_id, restart):
+                return
+            await asyncio.sleep(5)
+        await self._end_drains()
+
+    async def drain(self, server: Server) -> None:
+        if await self._primacy.run(f"drain {server.key}"):
+            await self.shut_down(server)
+            await self._primacy.run(f"undrain {server.key}")
+        await self._end_drains()
+
+    async def retire(self, server: Server) -> None:
+        if self._is_spare(server) and await self._primacy.run(f"retire {server.key}"):
+            server.kill()
+            self._cluster.strays.append(server)
+        await self._end_drains()
+
+    async def add_blank(self, _: Server) -> None:
+        blank = self._fleet.add_server(InstanceSpec(f"n{len(self._world.servers)}", self._chance.choice(SITES)))
+        self._cluster.members.append(blank)
+        self._cluster.strays.append(blank)
+        for _attempt in range(2):
+            if await self._primacy.run(f"add {blank.key} --cluster {self._cluster.cluster_id}"):
+                return
+            await asyncio.sleep(5)
+        await self._end_drains()
+
+    async def _end_drains(self) -> None:
+        """End what is left of planned work, so that the remedies of its servers are printed."""
+        for entry in health_of(self._fleet).planned_work.drained:
+            await self._primacy.insist(f"undrain {entry.endpoint} --force")
 
     async def promote_by_sql(self, replica: Server) -> None:
         """Replace a dead primary by hand. In half of the cases, recoveries are off meanwhile."""

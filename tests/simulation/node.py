@@ -184,6 +184,7 @@ class Node:
             ),
             logins=lambda node, _: _Logins(node),
             gateway_routers=gateway_routers,
+            provision=lambda _: _provision,
             telemetry=Telemetry(settings, "recovery"),
             hooks=lambda: settings.hooks,
             targets=tuple,
@@ -294,3 +295,7 @@ class _Logins:
 
     async def run(self) -> None:
         await asyncio.Event().wait()
+
+
+async def _provision(*_: object) -> list[str]:
+    raise NotImplementedError("the model has no accounts, so no operator sends an administrator's login")

@@ -19,6 +19,7 @@ from tests.support.sites import Layout, OptionFile, SemiSync
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _CASCADE_EVERY: Final = 10
 _BLOCK: Final = 1000
+PLANNED_WORK_SEEDS: Final = range(900_000, 1_000_000)
 _TOPOLOGIES: Final = {
     "p@dc1 -> r1@dc2 r2@dc3": 10,
     "p@dc1 -> r1@dc2": 3,
@@ -223,6 +224,8 @@ def _with_import(scenario: Scenario, chance: random.Random) -> Scenario:
 
 def _draw_with_theme(seed: int) -> Scenario:
     scenario, chance = _draw_freely(seed), random.Random(f"theme {seed}")
+    if seed in PLANNED_WORK_SEEDS:
+        return _planned_work(scenario, chance)
     match Theme.of(seed):
         case Theme.NONE:
             return scenario
@@ -238,6 +241,25 @@ def _draw_with_theme(seed: int) -> Scenario:
 def _event(chance: random.Random, action: Action, pause_s: float, hold_s: float | None = None) -> Event:
     needs_replica = action in (Action.SWITCHOVER, Action.PROMOTE_BY_SQL)
     return Event(Fault(action, secondary=needs_replica), pause_s, hold_s, chance.getrandbits(32))
+
+
+def _planned_work(scenario: Scenario, chance: random.Random) -> Scenario:
+    """An operator works on the cluster, while the leader or a server crashes at any step."""
+    work, length_s = chance.choice(
+        (
+            *[(Fault(Action.ROLL), 20)] * 3,
+            (Fault(Action.DRAIN), 3),
+            (Fault(Action.DRAIN, secondary=True), 6),
+            (Fault(Action.RETIRE, secondary=True), 3),
+            (Fault(Action.ADD_BLANK), 4),
+        )
+    )
+    crash = chance.choice((Fault(Action.KILL_NODE), Fault(Action.KILL), Fault(Action.KILL, secondary=True)))
+    events = (
+        Event(work, 1, chance.uniform(0.1, 5), chance.getrandbits(32)),
+        Event(crash, length_s * chance.random() ** 2, chance.uniform(0.1, 8), chance.getrandbits(32)),
+    )
+    return replace(scenario, events=events, policy=weighted(chance, {Policy.DEFAULT: 3, Policy.LOSSLESS: 1}))
 
 
 def _promotion_by_hand(scenario: Scenario, chance: random.Random) -> Scenario:

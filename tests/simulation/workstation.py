@@ -15,18 +15,20 @@ from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import cluster_pb2, health_pb2, policy_pb2, recovery_pb2, topology_pb2
+from primacy.recovery.v1 import cluster_pb2, health_pb2, planned_work_pb2, policy_pb2, recovery_pb2, topology_pb2
 
-from services.ctl.client import ANALYSIS, CLUSTERS, DISCOVERY, HEALTH, RECOVERY, REGISTRY, TOPOLOGY, Api
+from services.ctl.client import ANALYSIS, CLUSTERS, DISCOVERY, HEALTH, PLANNED_WORK, RECOVERY, REGISTRY, TOPOLOGY, Api
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.status import parse_error
 from services.shared.runtime.system import new_uuid
+from services.shared.topology.key import InstanceKey
 from tests.simulation.coverage import Coverage
 from tests.simulation.node import Installation, Node
 
 HOST: Final = "workstation"
 _TIMEOUT_S: Final = 15.0
+_PATIENCE_S: Final = 60.0
 _ALTERNATIVES: Final = re.compile(r"[;,] (?:or|otherwise|if) ")
 _COMMAND: Final = re.compile(r"`primacy ([^`]+)`")
 _GIVES_UP: Final = re.compile(r"gives (them )?up|acknowledge --rewind")
@@ -91,6 +93,14 @@ def call_of(line: str) -> Call | None:
             return CLUSTERS, cluster_pb2.SplitClusterRequest(instance=instance, alias=name)
         case ["upstream", "accept", cluster]:
             return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster)
+        case ["drain" | "undrain" as verb, instance]:
+            return PLANNED_WORK, getattr(planned_work_pb2, f"{verb.title()}Request")(instance=instance)
+        case ["undrain", instance, "--force"]:
+            return PLANNED_WORK, planned_work_pb2.UndrainRequest(instance=instance, force=True)
+        case ["retire", instance]:
+            return PLANNED_WORK, planned_work_pb2.RetireServerRequest(instance=instance)
+        case ["add", instance, "--cluster", cluster]:
+            return PLANNED_WORK, planned_work_pb2.AddServerRequest(instance=instance, cluster=cluster)
         case ["downtime", "begin", instance]:
             return REGISTRY, registry_pb2.BeginDowntimeRequest(instance=instance, duration=Duration(seconds=3600))
         case ["downtime", "end", instance]:
@@ -170,10 +180,50 @@ class Workstation:
                 await asyncio.gather(*(self._ask(node, api, request) for node in self._nodes))
                 return ""
             response = await self._call(api, request)
+            if api is PLANNED_WORK and not response.progress.done:
+                response = await self.until_idle(request)
         except grpc.aio.AioRpcError as error:
             return parse_error(error).message
+        if api is PLANNED_WORK:
+            return str(response.progress.waits_for)
         change = getattr(response, "change", None)
         return "" if change is None or change.state == change.STATE_SUCCEEDED else change.refusal_reason or change.error
+
+    async def until_idle(self, request: Any) -> Any:
+        """Repeat a request of planned work for a minute, or until it waits for nothing; or raise `AioRpcError`."""
+        deadline_s = self._world.now_s + _PATIENCE_S
+        while True:
+            try:
+                response = await self._call(PLANNED_WORK, request)
+            except grpc.aio.AioRpcError as error:
+                is_lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+                if not is_lost or self._world.now_s > deadline_s:
+                    raise
+                await asyncio.sleep(1)
+                continue
+            for effect in response.progress.effects:
+                self._world.note(f"  {effect}")
+            if not response.progress.waits_for or self._world.now_s > deadline_s:
+                return response
+
+    async def roll(self, cluster: str, work: Callable[[InstanceKey], Awaitable[None]]) -> str:
+        """Run `primacy roll` with work on each server; return why it has stopped, empty = it is complete."""
+        request = planned_work_pb2.RollRequest(cluster=cluster, client_id=str(new_uuid()), begin=True, owner="ann")
+
+        async def advance() -> tuple[str, str]:
+            try:
+                response = await self.until_idle(request)
+            except grpc.aio.AioRpcError as error:
+                return "", parse_error(error).message
+            return response.ready, response.progress.waits_for
+
+        ready, problem = await self._process.spawn(advance())
+        while ready:
+            await work(InstanceKey.parse(ready))
+            request.begin, request.serviced = False, ready
+            ready, problem = await self._process.spawn(advance())
+        self._world.note(f"primacy roll {cluster}{problem and f': {problem[:200]}'}")
+        return problem
 
     async def _call(self, api: Api[Any], request: Any) -> Any:
         """Return the response of the first node that can give one, or raise `AioRpcError`."""

@@ -19,11 +19,12 @@ class Operator:
         self._suite = suite
         self._fleet = fleet
 
-    async def run(self, line: str, *, code: int = 0) -> str:
+    async def run(self, line: str, *, code: int | None = 0) -> str:
         """Return the output of a command, in which `{name}` stands for the endpoint of a server."""
         words = line.format(**{server.name: server.endpoint for server in self._fleet}).split()
-        done = await primacy(*words, "--nodes", str(self._suite.node(1).node))
-        assert done.code == code, (done, self._suite.logs())
+        end = words.index("--") if "--" in words else len(words)
+        done = await primacy(*words[:end], "--nodes", str(self._suite.node(1).node), *words[end:])
+        assert code in (None, done.code), (done, self._suite.logs())
         return done.out + done.err
 
     async def await_roles(self, cluster: str, roles: Mapping[str, str]) -> None:

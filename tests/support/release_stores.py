@@ -37,7 +37,7 @@ async def _record(directory: Path) -> dict[str, Any]:
 
             async def run(command: str) -> None:
                 done = await primacy(*command.split(), "--nodes", str(node.node))
-                assert done.code == 0, done
+                assert done.code == 0, f"{done}{suite.logs()}"
 
             await run(f"name set {fleet.primary.endpoint} shop")
             await run("policy set shop --failure-timeout 8s --reason example")

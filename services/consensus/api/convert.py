@@ -153,6 +153,9 @@ def update_from_proto(request: journal_pb2.UpdateClusterRequest) -> UpdateCluste
             raise InvalidField("upstreams", f"is larger than {MAX_DATA_BYTES} bytes")
         upstreams = tuple(upstream.SerializeToString() for upstream in request.upstreams.upstreams)
         command = replace(command, upstreams=upstreams)
+    if request.HasField("planned_work"):
+        planned_work = _data_from_request(request.planned_work.SerializeToString(), "planned_work")
+        command = replace(command, planned_work=planned_work)
     if request.HasField("pause"):
         text_from_request(request.pause.owner, "pause.owner")
         text_from_request(request.pause.reason, "pause.reason", longest=MAX_STATEMENT)
@@ -330,13 +333,15 @@ mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forge
 _cluster_to_proto = mapping(
     ClusterRecord,
     journal_pb2.ClusterRecord,
-    names={"cluster_id": "", "drain": "", "upstreams": ""},
-    without=("primary", "upstreams"),
+    names={"cluster_id": "", "drain": "", "upstreams": "", "planned_work": ""},
+    without=("primary", "upstreams", "planned_work"),
 )[0]
 
 
 def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journal_pb2.ClusterRecord:
     message = _cluster_to_proto(record)
+    if record.planned_work:
+        message.planned_work.ParseFromString(record.planned_work)
     message.primary.CopyFrom(primary_to_proto(primary))
     if record.drain is not None:
         message.primary.drain.CopyFrom(drain_to_proto(record.drain))

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from primacy.consensus.v1.cluster_pb2 import ClusterMember
-from primacy.recovery.v1 import cluster_pb2, health_pb2
+from primacy.recovery.v1 import cluster_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1.topology_pb2 import Upstream
 
 from services.ctl.text import (
     Cell,
     Line,
+    age_text,
     bad,
     columns,
     dim,
+    duration_text,
     endpoint_text,
     enum_word,
     good,
@@ -54,6 +58,27 @@ def _upstream(upstream: Upstream) -> Line:
     return line(
         "upstream ", endpoint_text(upstream.channel.source), f"{name}: ", state, ", stopped" if upstream.stopped else ""
     )
+
+
+def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list[Line]:
+    """Return the last promotion, the drained servers, an unfinished roll, and the drill."""
+    work, promotion, lines = cluster.planned_work, cluster.last_promotion, list[Line]()
+    if cluster.HasField("last_promotion"):
+        is_planned = promotion.kind == recovery_pb2.RECOVERY_KIND_SWITCHOVER
+        kind = ", a switchover" if is_planned else ", a failover" if promotion.kind else ""
+        stall = f"; no writes for {'' if is_planned else 'at least '}{duration_text(promotion.stall)}"
+        age = age_text(promotion.publish_time, now)
+        lines.append(line(f"last promotion: {age} ago{kind}", stall if promotion.HasField("stall") else ""))
+    for server in work.drained:
+        since = f" by {server.owner} for {age_text(server.begin_time, now)}: {server.reason}"
+        lines.append(line(warn(f"{server.endpoint} is drained"), since))
+    if work.roll.remaining:
+        lines.append(line(warn(f"roll by {work.roll.owner}"), f", left: {', '.join(work.roll.remaining)}"))
+    if work.drill.problem:
+        lines.append(line(warn(f"drill of {time_text(work.drill.last_time)}"), f": {work.drill.problem}"))
+    if work.drill.HasField("next_time"):
+        lines.append(line(f"next drill: {time_text(work.drill.next_time)}", ", weekly" if work.drill.weekly else ""))
+    return lines
 
 
 def _role(member: ClusterMember) -> Cell:

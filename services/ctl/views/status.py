@@ -33,7 +33,7 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.cluster import unsettled_lines
+from services.ctl.views.cluster import planned_work_lines, unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
 from services.ctl.views.remedy import action_lines
 from services.shared.topology.remedy import actions_of
@@ -90,6 +90,8 @@ def health_lines(
             lines += wrapped([line(total, dim("; see `primacy status CLUSTER`"))])
             break
         lines += story
+        if full or len(clusters) == 1:
+            lines += wrapped(indent(planned_work_lines(cluster, now)))
         if full:
             lines += indent([*_conditions_lines(cluster.conditions, now), *unsettled_lines(cluster)])
     return lines + (_group_lines(response.fleet, now) if full else wrapped(group))

@@ -12,9 +12,10 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
+from services.discovery.core.model import DirectoryEntry
 from services.shared.mysql.replication_status import reported_span
 from services.shared.registry.items import Registry, as_downtime
-from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap
 from services.shared.topology.value import altered
@@ -139,7 +140,20 @@ class Annotations:
         self._classifiers = classifiers
         self._classified: dict[InstanceKey, Classification] = {}
         self._gaps: dict[InstanceKey, tuple[ReadingGap, ...]] = {}
+        self._drained: dict[str, dict[InstanceKey, Downtime]] = {}
+        self._drain_downtimes: dict[InstanceKey, Downtime] = {}
         self.registry = Registry()
+
+    def take_drains(self, entries: Iterable[DirectoryEntry]) -> set[InstanceKey]:
+        """Apply the drains of changed clusters; return the endpoints that are or were drained there."""
+        concerned: set[InstanceKey] = set()
+        for entry in entries:
+            concerned.update(self._drained.pop(entry.cluster_id, ()), dict(entry.drained))
+            if entry.drained:
+                self._drained[entry.cluster_id] = dict(entry.drained)
+        if concerned:
+            self._drain_downtimes = {key: span for spans in self._drained.values() for key, span in spans.items()}
+        return concerned
 
     def remember(self, instance: Instance) -> None:
         """Restore the classification of an instance from the store; it applies until a query succeeds."""
@@ -197,7 +211,7 @@ class Annotations:
             "environment": known.environment or "",
             "alias": known.instance_alias or "",
             "promotion_rule": rule or known.promotion_rule or PromotionRule.NEUTRAL,
-            "downtime": None if downtime is None else as_downtime(downtime),
+            "downtime": self._drain_downtimes.get(instance.key) if downtime is None else as_downtime(downtime),
             "tags": registry.tags_of.get(instance.key, ()),
             "pools": registry.pools_of.get(instance.key, ()),
         }

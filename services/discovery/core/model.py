@@ -10,7 +10,7 @@ from typing import Any
 
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.channel import Upstream
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap
 from services.shared.topology.snapshot import Cluster
@@ -114,6 +114,7 @@ class DirectoryEntry:
         member_uuids: The members of its record. One that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
         replica_uuids: The members with the role `replica`; only listed if the cluster has upstreams.
+        drained: The drained servers other than the primary, with their downtimes.
     """
 
     cluster_id: str
@@ -126,6 +127,7 @@ class DirectoryEntry:
     upstreams: tuple[Upstream, ...] = ()
     member_endpoints: tuple[InstanceKey, ...] = ()
     replica_uuids: tuple[str, ...] = ()
+    drained: tuple[tuple[InstanceKey, Downtime], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -282,6 +282,7 @@ class Topology:
         """Apply new or changed entries of the primary directory."""
         entries = tuple(entries)
         affected = self._membership.take_entries(entries)
+        affected |= self._annotations.take_drains(entries) & self.instances.keys()
         affected |= self._roles.take(affected & self.instances.keys())
         placed = self._membership.place(affected)
         return self._publish(affected, now, touched={*placed, *(entry.cluster_id for entry in entries)})

@@ -183,6 +183,8 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         agents={server: MessageToDict(report) for server, report in sorted(cluster.agents.items())} or None,
         agentsSummary=cluster.agents_summary,
         roles=_roles(cluster) or None,
+        lastPromotion=MessageToDict(cluster.last_promotion) or None,
+        drill=MessageToDict(cluster.planned_work.drill) or None,
     )
 
 

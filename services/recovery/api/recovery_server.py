@@ -77,6 +77,7 @@ ERRORS: Final[ErrorTable] = {
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),
     errors.PlanRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "PLAN_REFUSED", _refusals),
     errors.DeclarationRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "DECLARATION_REFUSED"),
+    errors.WorkRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "WORK_REFUSED"),
     errors.LossNotAccepted: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "LOSS_NOT_ACCEPTED"),
     errors.TooLateToCancel: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "TOO_LATE_TO_CANCEL"),
     errors.RecoveryOpen: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERY_OPEN"),

@@ -36,6 +36,7 @@ from services.recovery.messages.convert import (
     lease_from_proto,
     members_to_proto,
     pause_to_proto,
+    planned_work_to_proto,
     primary_from_proto,
     record_from_proto,
     recovery_to_proto,
@@ -198,6 +199,7 @@ class ConsensusClient:
             pause=None if update.pause is None else pause_to_proto(update.pause),
             partner=update.partner,
             upstreams=upstreams_to_proto(update.upstreams),
+            planned_work=None if update.planned_work is None else planned_work_to_proto(update.planned_work),
         )
         if update.resume:
             request.resume = True

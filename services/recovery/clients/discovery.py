@@ -31,3 +31,10 @@ class DiscoveryClient:
                 return False
             raise DependencyUnavailable("discovery", parse_error(error).message) from None
         return True
+
+    async def discover(self, endpoint: InstanceKey) -> str:
+        try:
+            await self._stub.Discover(discovery_pb2.DiscoverRequest(instance=str(endpoint)), timeout=_TIMEOUT_S)
+        except grpc.aio.AioRpcError as error:
+            return parse_error(error).message
+        return ""

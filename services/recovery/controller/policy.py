@@ -100,6 +100,9 @@ class Policies:
             cluster.upstreams or cluster.partner
         ):
             policy = replace(policy, upstreams=cluster.upstreams, partner=cluster.partner)
+        if (entry := self._node_state.primaries.get(cluster_id)) is not None and entry.planned_work.drained:
+            drained = (self._node_state.snapshot.known_as(server.endpoint) for server in entry.planned_work.drained)
+            policy = replace(policy, drained=frozenset(drained))
         state = self._node_state.registry.durability.get(cluster_id, policy.remembered)
         if not state.cluster_id and policy.durability is None:
             return policy

@@ -115,7 +115,8 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
     if durability is None:
         return None if why_unsupported(situation) else _as_remembered(situation, primary, server, direct=direct)
     if server.key != primary.key:  # With the source side, its applier would wait for replicas of its own.
-        return SetSemiSync(source=False, replica=direct and _should_acknowledge(situation, primary, server))
+        is_wanted = _should_acknowledge(situation, primary, server) and not _is_spared(situation, primary, server)
+        return SetSemiSync(source=False, replica=direct and is_wanted)
     if durability is Durability.ASYNC:
         return SetSemiSync(source=False)
 
@@ -132,6 +133,17 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
         wait_point=AFTER_SYNC,
         waits_without_replicas=durability.is_strict or None,
     )
+
+
+def _is_spared(situation: Situation, primary: Instance, server: Instance) -> bool:
+    """Return whether a server is drained, and enough others acknowledge. It does so again if commits need it."""
+    policy = situation.policy
+    if server.key not in policy.drained:
+        return False
+    others = (replica for replica in situation.cluster if replica.key not in (*policy.drained, primary.key))
+    direct = (replica for replica in others if not {primary.key, situation.failed}.isdisjoint(replica.sources))
+    count = sum(acknowledges(replica) and _should_acknowledge(situation, primary, replica) for replica in direct)
+    return count >= max(situation.primary.semi_sync.wait_for_replica_count or 1, policy.remembered.wait_count)
 
 
 def _count_to_restore(situation: Situation) -> int:

@@ -27,6 +27,7 @@ class PlanningPolicy(Policy):
         reassigned: The servers that those recoveries have promoted or attached.
         fences: The fences that those recoveries have attempted.
         upstreams, partner: What operators have declared in the record of the cluster.
+        drained: The servers that are out of service.
     """
 
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
@@ -36,6 +37,7 @@ class PlanningPolicy(Policy):
     fences: tuple[Step, ...] = ()
     upstreams: tuple[Upstream, ...] = ()
     partner: str = ""
+    drained: frozenset[InstanceKey] = frozenset()
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""

@@ -43,6 +43,7 @@ from services.recovery.core.model.plan import (
     Plan,
     PromotionCandidate,
 )
+from services.recovery.core.model.planned_work import PlannedWork, Roll
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import Operation, Wait
@@ -266,7 +267,7 @@ mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
     PublishedPrimary,
     primary_pb2.Primary,
-    names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten", "upstreams"), ""),
+    names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work"), ""),
     without=("published_alias", "host", "port"),
 )[1]
 _member_to_proto, _member_from_proto = mapping(
@@ -274,6 +275,8 @@ _member_to_proto, _member_from_proto = mapping(
 )
 _KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
+roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
+planned_work_to_proto, _planned_work_from_proto = mapping(PlannedWork, cluster_pb2.PlannedWork)
 _LONGEST_POSITION: Final = 16_000
 """Maximum length of a position in the record of a cluster."""
 
@@ -344,6 +347,7 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         partner=message.partner,
         upstreams=tuple(map(upstream_from_proto, message.upstreams)),
+        planned_work=_planned_work_from_proto(message.planned_work),
         forgotten=frozenset(server.server_uuid for server in message.forgotten),
     )
 
@@ -351,6 +355,16 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
 def upstreams_to_proto(upstreams: Iterable[Upstream] | None) -> journal_pb2.UpstreamList | None:
     """Return the new upstreams of a record; None, which leaves them unchanged, becomes an absent field."""
     return None if upstreams is None else journal_pb2.UpstreamList(upstreams=map(upstream_to_proto, upstreams))
+
+
+def promotion_to_proto(primary: PublishedPrimary, record: Record | None) -> health_pb2.Promotion:
+    """Return the promotion of a primary; `record` is that of its recovery, None = the journal no longer has it."""
+    promotion = health_pb2.Promotion(recovery_id=primary.recovery_id, publish_time=time_to_proto(primary.publish_time))
+    if record is not None:
+        promotion.kind = pb.RecoveryKind.Value(f"RECOVERY_KIND_{record.recovery.kind.name}")
+        if (stall := record.recovery.time_without_writes) is not None:
+            promotion.stall.FromTimedelta(stall)
+    return promotion
 
 
 def roles_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:

@@ -118,6 +118,18 @@ def grant_statement(privileges: Sequence[str], account: str) -> str:
     return f"GRANT {', '.join(privileges)} ON *.* TO {quoted_account(account)}"
 
 
+def account_statements(account: str, password: str, tasks: Sequence[Task]) -> list[str]:
+    """Return the statements that create an account (`user@host`) for some tasks; errors as in `accounts_script`."""
+    # MariaDB skips comments with a version of MySQL from 5.7 on, and MySQL skips those with an `M`.
+    flavors = {"/*!80000": Dialect.of_session("8.0.33"), "/*M!100500": Dialect.of_session("10.11.0-MariaDB")}
+    statements = [f"CREATE USER {quoted_account(account)} IDENTIFIED BY {literal(password)}"]
+    for comment, dialect in flavors.items():
+        statements.append(f"{comment} {grant_statement(required_privileges(tasks, dialect), account)} */")
+    if Task.CLONE in tasks:
+        statements.append(f"/*!80000 GRANT INSERT ON mysql.plugin TO {quoted_account(account)} */")
+    return statements
+
+
 def accounts_script(reader: tuple[str, str], recovery: tuple[str, str]) -> str:
     """Return the SQL that creates both accounts on MySQL 8.0 or later, or on MariaDB.
 
@@ -128,12 +140,5 @@ def accounts_script(reader: tuple[str, str], recovery: tuple[str, str]) -> str:
     Raises:
         ValueError: A name or a password cannot be quoted.
     """
-    # MariaDB skips comments with a version of MySQL from 5.7 on, and MySQL skips those with an `M`.
-    flavors = {"/*!80000": Dialect.of_session("8.0.33"), "/*M!100500": Dialect.of_session("10.11.0-MariaDB")}
-    statements = []
-    for (account, password), tasks in ((reader, READER_TASKS), (recovery, INSTALLED_TASKS)):
-        statements.append(f"CREATE USER {quoted_account(account)} IDENTIFIED BY {literal(password)}")
-        for comment, dialect in flavors.items():
-            statements.append(f"{comment} {grant_statement(required_privileges(tasks, dialect), account)} */")
-    statements.append(f"/*!80000 GRANT INSERT ON mysql.plugin TO {quoted_account(recovery[0])} */")
+    statements = (*account_statements(*reader, READER_TASKS), *account_statements(*recovery, INSTALLED_TASKS))
     return "".join(f"{statement};\n" for statement in statements)

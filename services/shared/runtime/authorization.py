@@ -172,6 +172,7 @@ _NAMING_TARGETS: Final = frozenset(
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
         *("SetSite", "DeleteSite", "PauseCluster", "ResumeCluster", "AdoptPrimary", "SetPartner"),
         *("AcceptUpstream", "RemoveUpstream"),
+        *("Drain", "Undrain", "Roll", "CancelRoll", "RetireServer", "SetDrill"),
     }
 )
 """Methods whose requests name all that they change; so do those of `TopologyService`."""
@@ -204,7 +205,9 @@ def named_by(method: str, request: Any) -> tuple[str, ...]:
     """Return the clusters and servers that a request names, for `GetCluster`; none if it may change others."""
     if not method.startswith(_TOPOLOGY) and method.rpartition("/")[2] not in _NAMING_TARGETS:
         return ()
-    if any(field.name in _WITHOUT_CLUSTER for field, _ in request.ListFields()):
+    given = {field.name for field, _ in request.ListFields()}
+    is_unbounded = method.endswith(("/Drain", "/Undrain")) and given.isdisjoint(("instance", "cluster"))
+    if is_unbounded or not given.isdisjoint(_WITHOUT_CLUSTER):  # A host or a site has servers of any cluster.
         return ()
     return tuple(_named_in(request))
 

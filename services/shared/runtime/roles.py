@@ -68,6 +68,10 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers"
         " AcceptUpstream RemoveUpstream",
     },
+    "primacy.recovery.v1.PlannedWorkService": {
+        _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill",
+        _A: "AddServer",
+    },
     "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},

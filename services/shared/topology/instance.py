@@ -41,11 +41,12 @@ class PromotionRule(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Downtime:
-    """A period without automatic recovery of an instance."""
+    """A period without automatic recovery of an instance. That of a drain stays after its end, until the undrain."""
 
     owner: str
     reason: str
     end_time: datetime
+    is_drain: bool = False
 
 
 @dataclass(frozen=True, slots=True)

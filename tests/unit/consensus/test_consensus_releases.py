@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "192b353a8e163ef40be2d224d66dc529"
+DIGEST = "24feb6f8a792b6a0dff666043f3c9277"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

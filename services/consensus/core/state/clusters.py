@@ -53,6 +53,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         forgotten: Oldest first, at most `MAX_FORGOTTEN`.
         drain: Removed by a new primary and by the end of its recovery; it may have expired before.
         upstreams: Each a serialized `Upstream`, which only recovery and discovery interpret.
+        planned_work: A serialized `PlannedWork`, which no rule of consensus reads.
     """
 
     cluster_id: str
@@ -63,6 +64,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     forgotten: tuple[ForgottenMember, ...] = ()
     drain: Drain | None = None
     upstreams: tuple[bytes, ...] = ()
+    planned_work: bytes = b""
 
     @property
     def primary_uuid(self) -> str:
@@ -139,6 +141,7 @@ class ClusterRecords:
             pause=record.pause if command.pause is UNSET else command.pause,
             partner=record.partner if command.partner is UNSET else command.partner,
             upstreams=record.upstreams if command.upstreams is UNSET else command.upstreams,
+            planned_work=record.planned_work if command.planned_work is UNSET else command.planned_work,
         )
         return self._store(index, self._with_notes(_without(record, ended), command.notes))
 
@@ -200,7 +203,8 @@ class ClusterRecords:
 def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
     members = tuple(member for member in record.members if member.server_uuid not in server_uuids)
     partner = "" if record.partner in server_uuids else record.partner
-    return replace(record, members=members, partner=partner, upstreams=record.upstreams if members else ())
+    record = replace(record, members=members, partner=partner)
+    return record if members else replace(record, upstreams=(), planned_work=b"")
 
 
 def _after_publication(member: ClusterMember) -> ClusterMember:

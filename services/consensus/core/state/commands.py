@@ -222,6 +222,7 @@ class UpdateCluster(LogCommand, frozen=True):
     pause: Pause | UnsetType | None = UNSET
     partner: str | UnsetType = UNSET
     upstreams: tuple[bytes, ...] | UnsetType = UNSET
+    planned_work: bytes | UnsetType = UNSET
 
 
 class RegisterRecovery(LogCommand, frozen=True):

@@ -242,8 +242,22 @@ function rehearsal({ health, primary, running, loss: outlook }) {
     h('h2', null, `A failover now ${outlook.word}`),
     candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(candidate)), ' would take over.', expectedOutage && ` The last failover took ${span(duration(expectedOutage))}.`),
     lossNotice(loss),
+    lastPromotion(health),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
   );
+}
+
+/** Return the last real promotion with its measured stall, and the drill. */
+function lastPromotion(health) {
+  const { lastPromotion: last, drill } = health ?? {};
+  const when = (time) => new Date(time).toLocaleString();
+  const least = last?.kind === 'RECOVERY_KIND_SWITCHOVER' ? '' : 'at least ';
+  const sentences = [
+    last && `The last real promotion was on ${when(last.publishTime)}${last.stall ? `, without writes for ${least}${span(duration(last.stall))}` : ''}.`,
+    drill?.problem && `The drill of ${when(drill.lastTime)}: ${drill.problem}.`,
+    drill?.nextTime && `The next drill is on ${when(drill.nextTime)}.`,
+  ].filter(Boolean);
+  return sentences.length ? h('p', null, sentences.join(' ')) : null;
 }
 
 /** Return the servers whose hosts have an agent, and what that changes for a failover. */

@@ -146,7 +146,7 @@ def _least_cost(cluster: ReplicaSet, replica: Instance) -> _Cost:
     failed, rule, delay = cluster.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = cluster.holdings.get(replica.key), cluster.is_slow(replica)
     is_delayed = delay > (cluster.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
-    if is_delayed:
+    if is_delayed or replica.key in cluster.policy.drained:
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.

@@ -244,7 +244,9 @@ def forgetting(record: PublishedPrimary, servers: Sequence[Instance], endpoint: 
             f" stop the server first, or run `primacy replication reset {endpoint}`"
         )
     forgotten = tuple(member.server_uuid for member in named)
-    return Declaration((f"{endpoint} is no longer a member, and is not monitored",), RecordUpdate(forgotten=forgotten))
+    work = record.planned_work.without_drained(endpoint)
+    update = RecordUpdate(forgotten=forgotten, planned_work=work if work != record.planned_work else None)
+    return Declaration((f"{endpoint} is no longer a member, and is not monitored",), update)
 
 
 def dissolution(record: PublishedPrimary) -> Declaration:

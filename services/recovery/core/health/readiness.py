@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -18,6 +20,7 @@ from services.recovery.core.health.group import not_ready
 from services.recovery.core.health.verdict import condition_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState, Plan
+from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
@@ -28,6 +31,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import GroupMemberState
 
+_OVERDUE: Final = "drain-overdue"
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NOT_REHEARSED: Final = not_ready(
     "not-rehearsed", "no failover was rehearsed since the cluster or its policy changed", "wait", unknown=True
@@ -181,10 +185,30 @@ def failover_ready(
         problems += _lost_replicas(dry_run.plan, members)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a dry run promotes {dry_run.plan.chosen}" + (f"; {lost} could not replicate from it" if lost else "")
+    for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
+        if server.downtime is not None and server.downtime.is_drain:
+            problems = [_despite_drain(cause, server.key, server.downtime.owner) for cause in problems]
     condition = condition_of(Condition.TYPE_FAILOVER_READY, problems, proof)
-    if problems:
+    if problems and accepted:
         condition.accepted = accepted
     return condition
+
+
+def _despite_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
+    of_rehearsal = (_NOT_REHEARSED.reason, *(reason for reason, _ in _REASONS.values()))
+    if cause.reason not in of_rehearsal and cause.instance != str(drained):
+        return cause
+    excused = copy(cause)
+    excused.accepted = "" if cause.reason == _OVERDUE else f"{drained} is drained by {owner}"
+    return excused
+
+
+def overdue_drains(work: PlannedWork, now: datetime) -> Iterator[Condition]:
+    """Yield the drains that outlast their downtime: a forgotten one must not hide that a replica is missing."""
+    for server in work.drained:
+        if now >= server.end_time:
+            evidence = f"{server.endpoint} is still drained by {server.owner} ({server.reason}), longer than planned"
+            yield not_ready(_OVERDUE, evidence, f"`primacy undrain {server.endpoint}`", server.endpoint)
 
 
 def _acceptance(primary: Instance | None, policy: Policy) -> str:

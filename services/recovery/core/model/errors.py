@@ -78,6 +78,16 @@ class DeclarationRefused(DomainError):
 
 
 @dataclass
+class WorkRefused(DomainError):
+    """Planned work cannot begin or continue; the reason includes the remedy."""
+
+    reason: str
+
+    def __str__(self) -> str:
+        return self.reason
+
+
+@dataclass
 class LossNotAccepted(DomainError):
     """A server was not recorded as the primary, because it lacks transactions of other members.
 

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.model.member import Member, Pause
+from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
 from services.shared.topology.channel import Upstream
@@ -158,6 +159,7 @@ class PublishedPrimary:
     forgotten: frozenset[str] = frozenset()
     drain: Drain | None = None
     upstreams: tuple[Upstream, ...] = ()
+    planned_work: PlannedWork = field(default_factory=PlannedWork)
 
     def member(self, server_uuid: str) -> Member | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
+from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.channel import Upstream
 from services.shared.topology.key import InstanceKey
@@ -77,3 +78,4 @@ class RecordUpdate:
     resume: bool = False
     partner: str | None = None
     upstreams: tuple[Upstream, ...] | None = None
+    planned_work: PlannedWork | None = None

@@ -190,7 +190,7 @@ class Recovery:
     def outage(self) -> timedelta | None:
         """The measured time without a writable primary; None = not known, as after a promotion by hand."""
         if self.write_block is not None:
-            return self.write_block
+            return self.stall or self.write_block
         promote, end = self.last_step(StepKind.PROMOTE), self.promotion_time
         is_adopted = self.target is not None and self.started_by == AUTOMATIC
         if promote is None or promote.elapsed is None or end is None or self.start_time is None or is_adopted:
@@ -201,6 +201,17 @@ class Recovery:
     @property
     def target(self) -> InstanceKey | None:
         return self.terms.target if self.terms is not None else None
+
+    @property
+    def time_without_writes(self) -> timedelta | None:
+        """The measured time without writes; of a failover, since its detection. None = no server was promoted."""
+        promote = self.last_step(StepKind.PROMOTE)
+        if promote is None or promote.state is not StepState.DONE or promote.elapsed is None:
+            return None
+        if self.write_block is not None or promote.start_time is None or self.start_time is None:
+            return self.write_block
+        before = (timing.elapsed for timing in self.phases if timing.phase in ("confirm", "decide"))
+        return sum(before, promote.start_time + promote.elapsed - self.start_time)
 
     @property
     def maybe_promoted(self) -> frozenset[InstanceKey]:

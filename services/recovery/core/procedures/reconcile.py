@@ -98,7 +98,7 @@ def _goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
     """Yield the servers that may be changed, with their desired settings. A former primary is left to its rejoin."""
     primary, is_enforced = situation.primary, enforced(situation) is not None
     for server in situation.cluster:
-        is_excluded = server.key in situation.policy.hands_off or server.downtime is not None
+        is_excluded = server.key in situation.policy.hands_off or (server.downtime and not server.downtime.is_drain)
         has_role = server.key == primary.key or (server.sources and not server.leads)
         if server.reading.last_check_valid and has_role and not is_excluded:
             goal = desired(situation, primary, server, direct=primary.key in server.sources)

@@ -285,6 +285,8 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     banned = why_banned(target, situation.policy)
     if banned is not None:
         return PlanRefusal.TARGET_BANNED, f"{target.key} is never promoted: {banned[1]}"
+    if target.key in situation.policy.drained:
+        return PlanRefusal.TARGET_BANNED, f"{target.key} is drained: `primacy undrain {target.key}`"
     positions = _all_by_position(choice, target)
     broken = why_broken(target, situation.failed, None if positions else choice.cluster.flavor)
     if broken is not None:

@@ -555,7 +555,7 @@ _GTIDS: Final = (
 )
 """A GTID is first owned and then executed, so this order misses none."""
 _PLUGINS: Final = "SELECT PLUGIN_NAME AS name FROM information_schema.plugins WHERE PLUGIN_STATUS = 'ACTIVE'"
-_ANY_TABLE: Final = (
+ANY_TABLE: Final = (
     "SELECT CONCAT(table_schema, '.', table_name) AS name FROM information_schema.tables"
     " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1"
 )
@@ -823,7 +823,7 @@ def has_half_transaction(session: SqlSession) -> bool:
 
 
 def any_table(session: SqlSession, within: timedelta) -> str:
-    return next((str(row["name"]) for row in session.query(_ANY_TABLE, within=within)[0]), "")
+    return next((str(row["name"]) for row in session.query(ANY_TABLE, within=within)[0]), "")
 
 
 def clone_history(session: SqlSession) -> CloneHistory:

@@ -1,0 +1,127 @@
+"""The gRPC servicer of planned work."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any, Final
+
+from primacy.recovery.v1 import planned_work_pb2 as pb
+from primacy.recovery.v1 import planned_work_pb2_grpc
+
+from services.recovery.controller.planned_work import PlannedWorkRequests, Progress, Scope
+from services.recovery.core.model.planned_work import Drill
+from services.recovery.core.planned_work.drains import DEFAULT_DOWNTIME, DrainTerms
+from services.recovery.core.planned_work.roll import RollTerms
+from services.recovery.messages.convert import roll_to_proto
+from services.recovery.messages.convert_requests import fields_from_request
+from services.recovery.ports import AdminLogin
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import InvalidField
+from services.shared.topology.requests import key_from_request, words_from_request
+
+PLANNED_WORK_SERVICE_NAME: Final = "primacy.recovery.v1.PlannedWorkService"
+_DEFAULT_WAIT: Final = timedelta(seconds=2)
+_LONGEST_WAIT: Final = timedelta(seconds=60)
+_YEAR: Final = timedelta(days=366)
+_LONGEST_NAME: Final = 255
+
+
+class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
+    """`primacy.recovery.v1.PlannedWorkService`."""
+
+    def __init__(self, work: PlannedWorkRequests) -> None:
+        self._work = work
+
+    async def Drain(self, request: pb.DrainRequest, context: Any) -> pb.DrainResponse:
+        terms = _terms(request, "drain", _span(request, "duration", DEFAULT_DOWNTIME, _YEAR))
+        progress = await self._work.drain(_scope(request), terms, _wait(request), dry_run=request.validate_only)
+        return pb.DrainResponse(progress=_to_proto(progress))
+
+    async def Undrain(self, request: pb.UndrainRequest, context: Any) -> pb.UndrainResponse:
+        owner = _owner(fields_from_request(request))
+        progress = await self._work.undrain(
+            _scope(request), owner, _wait(request), await_restart=request.await_restart, force=request.force
+        )
+        return pb.UndrainResponse(progress=_to_proto(progress))
+
+    async def Roll(self, request: pb.RollRequest, context: Any) -> pb.RollResponse:
+        fields_from_request(request, "cluster", "client_id")
+        terms = RollTerms(
+            _terms(request, "roll"),
+            words_from_request(request.client_id, "client_id", _LONGEST_NAME),
+            request.begin,
+            words_from_request(request.task, "task", _LONGEST_NAME),
+            request.resume,
+            key_from_request(request.serviced, "serviced") if request.serviced else None,
+            words_from_request(request.site, "site", _LONGEST_NAME),
+            request.await_restart,
+        )
+        progress, roll = await self._work.roll(request.cluster, terms, _wait(request), dry_run=request.validate_only)
+        response = pb.RollResponse(progress=_to_proto(progress), roll=roll_to_proto(roll) if roll else None)
+        if roll is not None and roll.current is not None and response.progress.done and not request.validate_only:
+            response.ready, response.progress.done = str(roll.current), False
+        return response
+
+    async def CancelRoll(self, request: pb.CancelRollRequest, context: Any) -> pb.CancelRollResponse:
+        fields_from_request(request, "cluster")
+        return pb.CancelRollResponse(progress=_to_proto(await self._work.cancel_roll(request.cluster)))
+
+    async def AddServer(self, request: pb.AddServerRequest, context: Any) -> pb.AddServerResponse:
+        given = fields_from_request(request, "instance", "cluster")
+        user = words_from_request(request.admin_user, "admin_user", _LONGEST_NAME)
+        login = AdminLogin(user, request.admin_password) if user else None
+        progress = await self._work.add(given["instance"], request.cluster, login, _owner(given), _wait(request))
+        return pb.AddServerResponse(progress=_to_proto(progress))
+
+    async def RetireServer(self, request: pb.RetireServerRequest, context: Any) -> pb.RetireServerResponse:
+        instance, terms = fields_from_request(request, "instance")["instance"], _terms(request, "it is being retired")
+        progress = await self._work.retire(instance, terms, _wait(request), dry_run=request.validate_only)
+        return pb.RetireServerResponse(progress=_to_proto(progress))
+
+    async def SetDrill(self, request: pb.SetDrillRequest, context: Any) -> pb.SetDrillResponse:
+        given, drill = fields_from_request(request, "cluster"), None
+        if "begin_time" in given:
+            if not timedelta() < given["begin_time"] - utc_now() <= _YEAR:
+                raise InvalidField("begin_time", "is not within the next year")
+            if request.weekly and request.target:
+                raise InvalidField("target", "would be the primary after the first week: leave it out")
+            drill = Drill(_owner(given), given["begin_time"], request.weekly, given.get("target"))
+        return pb.SetDrillResponse(progress=_to_proto(await self._work.set_drill(request.cluster, drill)))
+
+
+def _scope(request: pb.DrainRequest | pb.UndrainRequest) -> Scope:
+    instance = fields_from_request(request).get("instance")
+    host, site = (words_from_request(getattr(request, name), name, _LONGEST_NAME) for name in ("host", "site"))
+    if not (instance or host or site):
+        raise InvalidField("scope", "is required: an instance, a host or a site")
+    return Scope(instance, host, site, request.cluster)
+
+
+def _terms(
+    request: pb.DrainRequest | pb.RollRequest | pb.RetireServerRequest,
+    default_reason: str,
+    downtime: timedelta = DEFAULT_DOWNTIME,
+) -> DrainTerms:
+    given = fields_from_request(request)
+    return DrainTerms(_owner(given), given["reason"].strip() or default_reason, downtime, given.get("target"))
+
+
+def _owner(given: dict[str, Any]) -> str:
+    return words_from_request(given["owner"].strip() or "operator", "owner", _LONGEST_NAME)
+
+
+def _wait(request: Any) -> timedelta:
+    return _span(request, "wait", _DEFAULT_WAIT, _LONGEST_WAIT)
+
+
+def _span(request: Any, field: str, default: timedelta, longest: timedelta) -> timedelta:
+    if not request.HasField(field):
+        return default
+    seconds = getattr(request, field).seconds
+    if not 0 < seconds <= longest.total_seconds():
+        raise InvalidField(field, f"is not between 1 and {longest.total_seconds():.0f} seconds")
+    return timedelta(seconds=seconds)
+
+
+def _to_proto(progress: Progress) -> pb.Progress:
+    return pb.Progress(done=not progress.waits_for, effects=progress.effects, waits_for=progress.waits_for)

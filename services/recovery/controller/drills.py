@@ -1,0 +1,88 @@
+"""Requests the switchovers that operators have scheduled; the rules are in `core/planned_work/drills.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final, NoReturn
+
+from primacy.recovery.v1.health_pb2 import ClusterHealth
+
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.planned_work import PlannedWorkRequests
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.planned_work import Drill, PlannedWork
+from services.recovery.core.model.recovery import Precondition, Terms
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.planned_work import drills
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import DomainError
+
+log = logging.getLogger(__name__)
+
+_INTERVAL_S: Final = 5.0
+_INTERRUPTED: Final = "its outcome is not recorded; see `primacy recoveries`"
+
+
+class Drills:
+    """Runs one drill at a time while this node leads; `verdicts` are those of this node, by cluster ID."""
+
+    def __init__(self, app: RecoveryApp, work: PlannedWorkRequests, verdicts: Mapping[str, ClusterHealth]) -> None:
+        self._app = app
+        self._node = app.node
+        self._work = work
+        self._verdicts = verdicts
+
+    async def run(self) -> NoReturn:
+        state = self._node.state
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            for cluster_id in [key for key, record in state.primaries.items() if record.planned_work.drill]:
+                record = state.primaries.get(cluster_id)
+                if (
+                    record
+                    and state.ready
+                    and self._node.may_act
+                    and drills.is_due(record.planned_work.drill, utc_now())
+                ):
+                    try:
+                        await self._drill(record)
+                    except DomainError as error:
+                        log.warning("recovery.drill_interrupted", extra={"cluster": cluster_id, "problem": str(error)})
+
+    async def _drill(self, record: PublishedPrimary) -> None:
+        """Record the attempt before the switchover, so that the next leader does not start a second one."""
+        due, now, node = record.planned_work.drill, utc_now(), self._node
+        assert due is not None
+        primary = node.situation(node.state.snapshot.known_as(record.endpoint)).primary
+        obstacle = node.policies.why_not_reconciled(primary)
+        obstacle = obstacle or drills.why_skipped(record.planned_work, self._verdicts.get(record.cluster_id), now)
+        problem = obstacle and f"it was skipped: {obstacle}"
+        begun = drills.after(due, problem or _INTERRUPTED, now)
+        if await self._replace(record, due, begun) and not problem:
+            problem = await self._switch_over(record, due)
+            await self._replace(record, begun, replace(begun, problem=problem))
+        log.info("recovery.drill_ended", extra={"cluster": record.cluster_id, "problem": problem})
+
+    async def _replace(self, record: PublishedPrimary, old: Drill, new: Drill) -> bool:
+        """Store a drill, unless an operator has changed it; return whether it was stored."""
+
+        def change(work: PlannedWork) -> PlannedWork:
+            return replace(work, drill=new) if work.drill == old else work
+
+        return (await self._work.update(record.cluster_id, change)).drill == old
+
+    async def _switch_over(self, record: PublishedPrimary, drill: Drill) -> str:
+        """Return why the primary was not replaced; empty if it was."""
+        terms = Terms(drill.target, choose_target=True, reason="drill")
+        try:
+            recovery, _ = await self._app.requests.start_on(
+                record.cluster_id, RecoveryKind.SWITCHOVER, terms, "", drill.owner, Precondition(record.epoch)
+            )
+        except DomainError as refusal:
+            return f"it was refused: {refusal}"
+        async for _, state in self._app.archive.watch(recovery.recovery_id):
+            recovery = state or recovery
+        return "" if recovery.state.promoted else f"it failed: {recovery.error[:1000]}"

@@ -1,0 +1,378 @@
+"""Carries out the requests of planned work; the rules are in `core/planned_work`.
+
+A request reads its clusters and makes their next moves until none is left, or until it has waited long enough. It keeps
+no state, so a client continues on any leader by repeating it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from functools import partial
+from typing import Final
+
+from services.recovery.controller.declarations import Declarations
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.registry_gates import moment
+from services.recovery.core.model.change import ChangeRefused
+from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, WorkRefused
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import RecordUpdate
+from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
+from services.recovery.core.model.recovery import Precondition, Recovery, Terms
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.planned_work import drains, roll
+from services.recovery.core.planned_work.drains import DrainTerms
+from services.recovery.core.planned_work.moves import Change, Copy, Move, Store, Switchover, Waiting, Workplace
+from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import (
+    DependencyUnavailable,
+    EpochChanged,
+    InstanceUnknown,
+    RecordChanged,
+    StaleFencingToken,
+)
+from services.shared.runtime.system import new_uuid
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_AGAIN_S: Final = 0.5
+_SWITCHOVERS_AT_ONCE: Final = 4
+"""A site may have hundreds of primaries, and each switchover is slower while others run."""
+
+NextMove = Callable[[Workplace], Move | None]
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """One server, or those of a host or a site; `cluster` limits them to one cluster."""
+
+    instance: InstanceKey | None = None
+    host: str = ""
+    site: str = ""
+    cluster: str = ""
+
+    def has(self, server: Instance) -> bool:
+        endpoints = (server.key, *server.other_endpoints)
+        if self.instance is not None:
+            return self.instance in endpoints
+        hosts = {*(endpoint.host for endpoint in endpoints), *server.addresses}
+        return self.host.lower() in hosts if self.host else server.data_center == self.site
+
+
+@dataclass(slots=True)
+class Progress:
+    """What a request has done, and what it waits for; it is done if that is nothing."""
+
+    effects: list[str] = field(default_factory=list)
+    waits_for: str = ""
+
+
+@dataclass(slots=True)
+class _Job:
+    """The work of one request in one cluster; `probed` are the servers that it has had discovery read."""
+
+    cluster_id: str
+    next_move: NextMove
+    marks: dict[InstanceKey, Instance] = field(default_factory=dict)
+    probed: set[InstanceKey] = field(default_factory=set)
+
+
+class PlannedWorkRequests:
+    """Handles the requests of `PlannedWorkService`. With `dry_run`, a method changes nothing.
+
+    Each raises `NotLeader` or `NoLeader` without the lease, `DependencyUnavailable` without the journal,
+    `ClusterUnknown`, `InstanceUnknown`, `ObserveOnly` or `WorkRefused`.
+    """
+
+    def __init__(
+        self,
+        app: RecoveryApp,
+        store: ClusterStore,
+        monitoring: Monitoring,
+        declarations: Declarations,
+        provision: Provision,
+    ) -> None:
+        self._app = app
+        self._node = app.node
+        self._state = app.node.state
+        self._store = store
+        self._monitoring = monitoring
+        self._declarations = declarations
+        self._provision = provision
+        self._starting = asyncio.Lock()
+
+    async def drain(self, scope: Scope, terms: DrainTerms, wait: timedelta, *, dry_run: bool = False) -> Progress:
+        servers = self._servers(scope)
+        unrecorded = [
+            key for cluster_id in servers.keys() - self._state.primaries.keys() for key in servers[cluster_id]
+        ]
+        servers = {cluster_id: keys for cluster_id, keys in servers.items() if cluster_id in self._state.primaries}
+        if not servers:
+            raise WorkRefused(f"{unrecorded[0]} belongs to no cluster with a primary: use `primacy downtime begin`")
+        progress = Progress([f"{key} is left out: its cluster has no published primary" for key in sorted(unrecorded)])
+        jobs = [_Job(key, partial(drains.drain, endpoints=keys, terms=terms)) for key, keys in servers.items()]
+        if dry_run or len(jobs) > 1:  # If one cluster refuses, no other one is changed.
+            for place in await asyncio.gather(*map(self._workplace, jobs)):
+                new = [key for key in servers[place.record.cluster_id] if dry_run or place.drain_of(key) is None]
+                if dry_run or self._state.open_record(place.record.cluster_id) is None:
+                    effects = drains.plan_drain(place, new, terms.target)
+                    progress.effects += effects if dry_run else ()
+        return progress if dry_run else await self._advance(jobs, wait, progress)
+
+    async def undrain(self, scope: Scope, owner: str, wait: timedelta, *, await_restart: bool, force: bool) -> Progress:
+        def next_move(endpoints: Sequence[InstanceKey], place: Workplace) -> Move | None:
+            move = drains.undrain(place, endpoints, owner, await_restart=await_restart, force=force)
+            return move or (None if force else drains.unprotected(place))
+
+        self._node.require_lease()
+        servers = defaultdict[str, list[InstanceKey]](list)
+        only = self._state.cluster_of(scope.cluster)
+        for cluster_id, record in self._state.primaries.items():  # A drained server need not be monitored.
+            for entry in record.planned_work.drained if only in ("", cluster_id) else ():
+                if scope.has(self._state.snapshot.at(entry.endpoint) or Instance(entry.endpoint)):
+                    servers[cluster_id].append(entry.endpoint)
+        if not servers:
+            servers.update((key, []) for key in self._servers(scope) if key in self._state.primaries)
+        return await self._advance([_Job(key, partial(next_move, keys)) for key, keys in servers.items()], wait)
+
+    async def roll(
+        self, cluster: str, terms: roll.RollTerms, wait: timedelta, *, dry_run: bool = False
+    ) -> tuple[Progress, Roll | None]:
+        """Return the progress with the recorded roll. If it waits for nothing, its current server is ready."""
+        job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
+        self._node.policies.require(job.cluster_id)
+        if dry_run:
+            planned = roll.begin(await self._workplace(job), terms)
+            return Progress(list(planned.effects)), planned.work.roll
+        progress = await self._advance([job], wait)
+        state = self._record(job.cluster_id).planned_work.roll
+        return progress, state if state is not None and state.client_id == terms.client_id else None
+
+    async def cancel_roll(self, cluster: str) -> Progress:
+        work = await self.update(cluster, lambda work: replace(work, roll=None))
+        if work.roll is None or not work.roll.remaining:
+            return Progress(["no roll is unfinished"])
+        drained = (f"{entry.endpoint} stays drained: `primacy undrain {entry.endpoint}`" for entry in work.drained)
+        return Progress(["the roll is discarded", *drained])
+
+    async def add(
+        self, endpoint: InstanceKey, cluster: str, login: AdminLogin | None, owner: str, wait: timedelta
+    ) -> Progress:
+        job = _Job(self._record(cluster).cluster_id, partial(drains.join, endpoint=endpoint, owner=owner))
+        self._node.policies.require(job.cluster_id, endpoint)
+        place, progress = await self._workplace(job), Progress()
+        if place.drain_of(endpoint) is None and not drains.is_in_service(place, endpoint):
+            known = self._state.snapshot.at(endpoint)
+            if known is not None and known.cluster_id in self._state.primaries.keys() - {job.cluster_id}:
+                raise WorkRefused(f"{endpoint} belongs to another cluster: run `primacy retire {endpoint}` first")
+            is_copying = known is not None and known.reading.last_check_valid and place.role_of(known) is not None
+            if login is not None and not is_copying:
+                guard = self._node.lease.guard()
+                if guard is None:
+                    raise DependencyUnavailable("recovery", "the lease has just ended")
+                progress.effects += await self._provision(
+                    endpoint, login, place.primary, place.situation.cluster, guard
+                )
+            if problem := await self._monitoring.discover(endpoint):
+                remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
+                raise WorkRefused(f"{endpoint} was not added: {problem}{remedy}")
+        return await self._advance([job], wait, progress)
+
+    async def retire(self, endpoint: InstanceKey, terms: DrainTerms, wait: timedelta, *, dry_run: bool) -> Progress:
+        scope = Scope(endpoint)
+        ((cluster_id, (key,)),) = self._servers(scope).items()
+        self._record(cluster_id)
+        if dry_run:
+            progress = await self.drain(scope, terms, wait, dry_run=True)
+            return Progress([*progress.effects, f"{key} no longer replicates, and is forgotten; its data is kept"])
+        progress = await self._advance([_Job(cluster_id, partial(drains.detach, endpoint=key, terms=terms))], wait)
+        if not progress.waits_for:
+            progress.effects += (await self._declarations.forget(key, dry_run=False)).declaration.effects
+        return progress
+
+    async def set_drill(self, cluster: str, drill: Drill | None) -> Progress:
+        record = self._record(cluster)
+        if drill is None or drill.next_time is None:
+            await self.update(cluster, lambda work: replace(work, drill=None))
+            return Progress([f"{record.alias} has no drill"])
+        if drill.target is not None and self._state.member_at(record.cluster_id, drill.target) is None:
+            raise WorkRefused(f"{drill.target} is not a member of {record.alias}")
+        await self.update(cluster, lambda work: replace(work, drill=drill))
+        when = moment(drill.next_time) + (", and then every week" if drill.weekly else "")
+        return Progress([f"{record.alias} switches over to {drill.target or 'its best replica'} at {when}"])
+
+    async def update(self, cluster: str, change: Callable[[PlannedWork], PlannedWork]) -> PlannedWork:
+        """Change the planned work of a cluster without reading its servers; return it as it was before."""
+        while True:
+            record = self._record(cluster)
+            try:
+                await self._write(record, change(record.planned_work))
+            except RecordChanged:
+                await asyncio.sleep(_AGAIN_S)
+            else:
+                return record.planned_work
+
+    # The moves.
+
+    async def _advance(self, jobs: Sequence[_Job], wait: timedelta, progress: Progress | None = None) -> Progress:
+        """Make the moves of all jobs. A request that has done something returns early, so that clients can show it."""
+        progress, deadline = progress or Progress(), utc_now() + wait
+        while True:
+            outcomes = await asyncio.gather(*(self._run(job, progress) for job in jobs), return_exceptions=True)
+            for outcome in outcomes:
+                if isinstance(outcome, BaseException):
+                    raise outcome
+            jobs = [job for job, outcome in zip(jobs, outcomes, strict=True) if outcome]
+            progress.waits_for = next((str(outcome) for outcome in outcomes if outcome), "")
+            if not jobs or progress.effects or utc_now() >= deadline:
+                return progress
+            await asyncio.sleep(_AGAIN_S)
+
+    async def _run(self, job: _Job, progress: Progress) -> str:
+        """Make the moves that are possible now; return what the job then waits for, empty = it is done."""
+        while not (running := self._running(job.cluster_id)):
+            place = await self._workplace(job)
+            if self._running(job.cluster_id) or self._record(job.cluster_id).version != place.record.version:
+                return self._running(job.cluster_id) or "the roles of the cluster are changing"
+            move = job.next_move(place)
+            if isinstance(move, Waiting) and move.unread is not None and move.unread not in job.probed:
+                job.probed.add(move.unread)
+                await self._monitoring.discover(move.unread)
+            if move is None or isinstance(move, Waiting):
+                return "" if move is None else move.reason
+            try:
+                progress.effects += await self._make(place, move)
+            except (RecordChanged, RecoveryOpen, EpochChanged):
+                return "other work in the cluster is running"
+        return running
+
+    def _running(self, cluster_id: str) -> str:
+        self._node.require_lease()
+        record = self._state.open_record(cluster_id)
+        if record is None:
+            return ""
+        recovery, progress = record.recovery, self._node.executor.progress(record.recovery.failed)
+        text = f"the {recovery.kind.value.replace('_', ' ')} of {recovery.failed} is running"
+        return f"{text}: {progress}" if progress else text
+
+    async def _make(self, place: Workplace, move: Store | Switchover | Copy | Change) -> Sequence[str]:
+        """Make one move, and return its effects."""
+        record, requests, epoch = place.record, self._app.requests, Precondition(place.record.epoch)
+        match move:
+            case Store():
+                await self._write(record, move.work)
+                if move.refusal:
+                    raise WorkRefused(move.refusal)
+                return move.effects
+            case Change():
+                problem = await self._change(move)
+                if move.afterwards is not None:
+                    drained = move.afterwards.drained
+                    await self.update(record.cluster_id, lambda work: _with_replicas_of(work, drained))
+                elif problem:
+                    raise WorkRefused(f"{problem}; `primacy status {record.alias}` shows what is drained")
+                return [problem or move.effect]
+        entry = move.drain
+        try:
+            if isinstance(move, Copy):
+                await requests.start_rebuild(entry.endpoint, record.cluster_id, entry.recovery_id, entry.owner, epoch)
+                return [f"the copy to {entry.endpoint} has started: recovery {entry.recovery_id}"]
+            terms, kind = Terms(move.target, reason=entry.reason), RecoveryKind.SWITCHOVER
+            async with self._starting:
+                if sum(other.recovery.kind is kind for other in self._state.open_records()) >= _SWITCHOVERS_AT_ONCE:
+                    raise RecoveryOpen(record.cluster_id, "of another cluster")
+                await requests.start_on(record.cluster_id, kind, terms, entry.recovery_id, entry.owner, epoch)
+        except PlanRefused as refusal:
+            await self.update(record.cluster_id, lambda work: work.without_drained(entry.endpoint))
+            raise WorkRefused(str(refusal)) from None
+        return [f"a switchover replaces {entry.endpoint} with {move.target}: recovery {entry.recovery_id}"]
+
+    async def _change(self, move: Change) -> str:
+        """Run a topology change; return why it has failed, empty = it has not."""
+        try:
+            change = await self._app.requests.change(move.request)
+        except ChangeRefused as refusal:
+            return f"{move.request.instance} was not changed: {refusal}"
+        return "" if change.state.promoted else f"{move.request.instance} was not changed: {change.error}"
+
+    async def _write(self, record: PublishedPrimary, work: PlannedWork) -> None:
+        token = self._node.token
+        if token is None:
+            raise DependencyUnavailable("recovery", "the lease has just ended")
+        try:
+            stored = await self._store.update_cluster(token, record, RecordUpdate(planned_work=work))
+        except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
+            raise DependencyUnavailable("consensus", str(error)) from None
+        self._state.change_primaries([stored], first=False)
+
+    # The input.
+
+    async def _workplace(self, job: _Job) -> Workplace:
+        """Read a cluster. The primary is first: its replicas may lack what it executes later."""
+        node, record = self._node, self._record(job.cluster_id)
+        known = node.situation(self._state.snapshot.known_as(record.endpoint))
+        primary = await node.executor.read(known.primary, settings=True)
+        others = (server for server in known.cluster if server.key != primary.key)
+        readings = (primary, *await asyncio.gather(*(node.executor.read(server, settings=True) for server in others)))
+        for reading in readings:
+            if reading.reading.last_check_valid:
+                job.marks.setdefault(reading.key, reading)
+        waits = (wait.blocked for wait in self._app.waits if wait.blocked.cluster_id == job.cluster_id)
+        return Workplace(
+            record,
+            replace(known, snapshot=known.snapshot.with_instances(readings), now=utc_now()),
+            self._state.snapshot,
+            job.marks,
+            self._state.conditions.get(job.cluster_id, ()),
+            {blocked.instance: f"{blocked.reason}; {blocked.unblocks}" for blocked in waits},
+            not node.policies.why_not_reconciled(primary),
+            self._recovery,
+            str(new_uuid()),
+        )
+
+    def _recovery(self, recovery_id: str) -> Recovery | None:
+        record = self._state.records.get(recovery_id)
+        return None if record is None else record.recovery
+
+    def _record(self, cluster: str) -> PublishedPrimary:
+        self._node.require_lease()
+        if not self._state.ready:
+            raise DependencyUnavailable("recovery", "this node has not read the clusters yet")
+        record = self._state.primaries.get(cluster) or self._state.primaries.get(self._state.cluster_of(cluster))
+        if record is None:
+            raise WorkRefused(
+                f"{cluster} has no published primary: it needs one writable server with a running replica"
+            )
+        return record
+
+    def _servers(self, scope: Scope) -> Mapping[str, list[InstanceKey]]:
+        """Return the servers of a scope, by the ID of their cluster; there is at least one."""
+        self._node.require_lease()
+        snapshot, only = self._state.snapshot, self._state.cluster_of(scope.cluster)
+        if scope.instance is not None:
+            candidates = list(filter(None, [snapshot.at(scope.instance)]))
+        else:
+            candidates = [server for _, server in sorted(snapshot.instances.items()) if scope.has(server)]
+        servers = defaultdict[str, list[InstanceKey]](list)
+        for server in candidates:
+            if only in ("", server.cluster_id):
+                servers[server.cluster_id].append(server.key)
+        if servers:
+            return servers
+        if scope.instance is not None:
+            raise InstanceUnknown(str(scope.instance))
+        where = f"on the host {scope.host}" if scope.host else f"in the site {scope.site}"
+        raise WorkRefused(f"no server is known {where}; `primacy topology` lists the servers")
+
+
+def _with_replicas_of(work: PlannedWork, drained: Sequence[DrainedServer]) -> PlannedWork:
+    """Return the work with fewer replicas to move back; other requests may have changed the rest meanwhile."""
+    left = {entry.endpoint: entry.replicas for entry in drained}
+    return work.with_drained(
+        *(replace(entry, replicas=left.get(entry.endpoint, entry.replicas)) for entry in work.drained)
+    )

@@ -1,0 +1,67 @@
+"""The planned work of a cluster, as its record stores it. The fields are those of `cluster.proto`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, slots=True)
+class DrainedServer:
+    """A server that is out of service; `end_time` ends only its downtime."""
+
+    endpoint: InstanceKey
+    owner: str
+    reason: str
+    begin_time: datetime
+    end_time: datetime
+    process: int = 0
+    recovery_id: str = ""
+    replicas: tuple[InstanceKey, ...] = ()
+    joining: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Roll:
+    """The progress of a roll; it is complete when no server remains."""
+
+    task: str
+    client_id: str
+    owner: str
+    reason: str
+    begin_time: datetime
+    remaining: tuple[InstanceKey, ...] = ()
+    finished: tuple[InstanceKey, ...] = ()
+    current: InstanceKey | None = None
+    serviced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Drill:
+    """A scheduled switchover, and the outcome of the last one."""
+
+    owner: str
+    next_time: datetime | None
+    weekly: bool = False
+    target: InstanceKey | None = None
+    last_time: datetime | None = None
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedWork:
+    """The drained servers of a cluster, by endpoint, its roll and its drill."""
+
+    drained: tuple[DrainedServer, ...] = ()
+    roll: Roll | None = None
+    drill: Drill | None = None
+
+    def with_drained(self, *servers: DrainedServer) -> PlannedWork:
+        """Return it with further drained servers, which replace those at the same endpoints."""
+        by_endpoint = {server.endpoint: server for server in (*self.drained, *servers)}
+        return replace(self, drained=tuple(by_endpoint[endpoint] for endpoint in sorted(by_endpoint)))
+
+    def without_drained(self, *endpoints: InstanceKey) -> PlannedWork:
+        return replace(self, drained=tuple(server for server in self.drained if server.endpoint not in endpoints))

@@ -1,0 +1,338 @@
+"""Takes servers out of service, and returns them. Each function returns the next move, or None when none is left.
+
+    drain:   record -> move its replicas -> switchover -> acknowledgements end -> readers leave
+    undrain: start replication -> catch up -> move its replicas back -> no finding -> record -> acknowledgements
+
+A drain is recorded first, and only if the record is unchanged since the check. So two drains at the same time cannot
+each count on the server of the other one. Functions raise `WorkRefused` with the reason and the remedy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.candidates.outcome import why_no_acknowledger
+from services.recovery.core.durability import acknowledges, desired, enforced
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.errors import WorkRefused
+from services.recovery.core.model.member import Role
+from services.recovery.core.model.planned_work import DrainedServer
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.planned_work.moves import Change, Copy, Move, Store, Switchover, Waiting, Workplace
+from services.recovery.core.positions import executed, lag_of, received, without
+from services.recovery.core.procedures.switchover import plan_switchover
+from services.recovery.core.replicate_from import has_filters
+from services.recovery.core.situation import instance_of, silence
+from services.shared.registry.policy import Durability
+from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+DEFAULT_DOWNTIME: Final = timedelta(hours=12)
+_LEAST_EXTENSION: Final = timedelta(minutes=10)
+"""A request that is repeated while it waits does not write the record each time."""
+_READERS_LEAVE: Final = timedelta(seconds=2)
+"""Gateways read a cluster once a second, and routers follow them at once."""
+_CAUGHT_UP: Final = timedelta(seconds=2)
+
+
+@dataclass(frozen=True, slots=True)
+class DrainTerms:
+    """The options of a drain; `target` is the new primary, None = the best replica."""
+
+    owner: str
+    reason: str
+    downtime: timedelta = DEFAULT_DOWNTIME
+    target: InstanceKey | None = None
+
+
+# Out of service.
+
+
+def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms) -> Move | None:
+    """Return the next move that takes servers of one cluster out of service."""
+    servers, end_time = [place.server(endpoint) for endpoint in endpoints], place.now + terms.downtime
+    if new := [server for server in servers if place.drain_of(server.key) is None]:
+        plan_drain(place, [server.key for server in new], terms.target)
+        entries = (_entry(place, server, endpoints, terms) for server in new)
+        return Store(place.work.with_drained(*entries), tuple(f"{server.key} is being drained" for server in new))
+
+    drains = [entry for server in servers if (entry := place.drain_of(server.key))]
+    if short := [replace(entry, end_time=end_time) for entry in drains if entry.end_time + _LEAST_EXTENSION < end_time]:
+        effects = tuple(f"the downtime of {entry.endpoint} is extended" for entry in short)
+        return Store(place.work.with_drained(*short), effects)
+    for server in servers:
+        for replica in _served_by(place, server, ()):
+            source = _source_in_service(place, server)
+            request = ChangeRequest(ChangeKind.RELOCATE, replica.key, source, owner=terms.owner, reason=terms.reason)
+            return Change(request, f"{replica.key} replicates from {source}")
+    if place.primary in servers:
+        return _hand_over(place, drains[servers.index(place.primary)], terms)
+    return next(_in_use(place, drains), None)
+
+
+def plan_drain(place: Workplace, keys: Collection[InstanceKey], target: InstanceKey | None) -> list[str]:
+    """Return the effects of draining further servers."""
+    primary, leaving = place.primary, {*place.situation.policy.drained, *keys}
+    if primary.group is not None:
+        raise WorkRefused(
+            f"{primary.key} belongs to a Galera cluster or a replication group, which moves roles by itself:"
+            " use `primacy downtime begin`"
+        )
+    effects = []
+    for server in map(place.server, keys):
+        if server.key == primary.key:
+            effects.append(f"a switchover replaces {primary.key} with {_successor(place, leaving, target)}")
+        elif server.reading.last_check_valid and (shortage := _shortage(place, primary, leaving)):
+            raise WorkRefused(f"{server.key} cannot be drained: {shortage}")
+        effects += (f"{replica.key} gets another source" for replica in _served_by(place, server, keys))
+        effects.append(f"{server.key} is out of service")
+    return effects
+
+
+def _entry(place: Workplace, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
+    replicas = tuple(replica.key for replica in _served_by(place, server, leaving))
+    end_time = place.now + terms.downtime
+    return DrainedServer(server.key, terms.owner, terms.reason, place.now, end_time, server.process, "", replicas)
+
+
+def _served_by(place: Workplace, server: Instance, leaving: Collection[InstanceKey]) -> list[Instance]:
+    """Return the replicas in service that depend on a server other than the primary."""
+    excluded = {place.primary.key, *place.situation.policy.drained, *leaving}
+    replicas = place.situation.snapshot.direct_replicas(server.key) if server.key != place.primary.key else ()
+    return [replica for replica in replicas if replica.key not in excluded and replica.reading.last_check_valid]
+
+
+def _source_in_service(place: Workplace, server: Instance) -> InstanceKey:
+    sources = (place.server(source) for source in server.sources if place.drain_of(source) is None)
+    return next((source.key for source in sources if source.reading.last_check_valid), place.primary.key)
+
+
+def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Move:
+    """Start one switchover. If that is impossible or fails, the primary stays in service."""
+    attempt = place.ended(entry.recovery_id)
+    try:
+        if attempt is not None and not attempt.state.promoted:
+            raise WorkRefused(f"{entry.endpoint} stays the primary, because the switchover failed: {attempt.error}")
+        target = _successor(place, place.situation.policy.drained, terms.target)
+    except WorkRefused as refusal:
+        return Store(place.work.without_drained(entry.endpoint), refusal=str(refusal))
+    if attempt is not None or not entry.recovery_id:  # A failover may have returned the role.
+        return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
+    return Switchover(target, entry)
+
+
+def _successor(place: Workplace, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:
+    """Return the best replica that can replace the primary, and then keeps the durability without some servers."""
+    policy = replace(place.situation.policy, drained=frozenset(leaving))
+    situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, policy=policy, any_target=True)
+    reasons = []
+    for target in [place.server(named).key] if named else [None, *(replica.key for replica in situation.replicas)]:
+        plan = plan_switchover(replace(situation, target=target))
+        if plan.refusal is not None or plan.chosen is None:
+            reasons.append(plan.refusal_reason)
+        elif shortage := _shortage(place, place.server(plan.chosen), {*leaving, *plan.lost_replicas}):
+            reasons.append(shortage)
+        else:
+            return plan.chosen
+    raise WorkRefused(f"{place.primary.key} is the primary, and cannot be drained: {reasons[0]}")
+
+
+def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceKey]) -> str:
+    """Return why the present or the next primary could not keep the durability without some servers; else empty."""
+    situation, waits, durability = place.situation, place.primary.semi_sync, enforced(place.situation)
+    replicas, needed = situation.direct_replicas, waits.wait_for_replica_count or 1
+    able = [replica for replica in replicas if acknowledges(replica)]
+    if durability is None:
+        needed = min(needed, len(able)) if waits.source_enabled else 0
+    else:
+        needed = 0 if durability is Durability.ASYNC else needed
+        if primary.key != place.primary.key:  # The switchover decides which replicas acknowledge.
+            able = [replica for replica in replicas if replica.reading.last_check_valid and replica.replicating]
+        able = [replica for replica in able if not why_no_acknowledger(replica, primary, replicas, situation.policy)]
+    staying = sum(replica.key != primary.key and replica.key not in leaving for replica in able)
+    if staying >= needed:
+        return ""
+    drained = ", ".join(map(str, sorted(situation.policy.drained - {place.primary.key})))
+    lowering = f"`primacy policy set {place.record.alias} --durability async --reason WHY`"
+    remedy = f"undrain {drained} first" if drained else f"add a replica, or accept a possible loss with {lowering}"
+    return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
+
+
+def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiting]:
+    """Yield why drained replicas must not be stopped yet."""
+    situation, primary = place.situation, place.primary
+    for entry in drains:
+        server = place.server(entry.endpoint)
+        if server.reading.last_check_valid:
+            if not primary.writable:
+                yield Waiting(f"the primary {primary.key} takes no writes, so {server.key} may be needed")
+            if shortage := _shortage(place, primary, situation.policy.drained):
+                yield Waiting(f"{server.key} is needed: {shortage}")
+            is_listed = situation.policy.is_strict and server.key in situation.policy.acknowledgers
+            if enforced(situation) and _is_reconciled(place, server) and (acknowledges(server) or is_listed):
+                yield Waiting(f"{server.key} still acknowledges commits")
+        since = max(entry.begin_time, place.record.publish_time or entry.begin_time)
+        known = place.discovered.at(server.key)
+        if (known is not None and known.downtime is None) or place.now < since + _READERS_LEAVE:
+            yield Waiting(f"readers are leaving {server.key}")
+
+
+def _is_reconciled(place: Workplace, server: Instance) -> bool:
+    is_excluded = server.key in place.situation.policy.hands_off or (server.downtime and not server.downtime.is_drain)
+    return place.is_reconciled and bool(server.sources) and not is_excluded
+
+
+# Back in service.
+
+
+def undrain(
+    place: Workplace, endpoints: Sequence[InstanceKey], owner: str, *, await_restart: bool = False, force: bool = False
+) -> Move | None:
+    """Return the next move that returns servers of one cluster to service; one that waits does not delay the others."""
+    waits: list[Move] = []
+    for entry in filter(None, map(place.drain_of, endpoints)):
+        move = None if force else _return(place, entry, owner, await_restart=await_restart)
+        if move is None:
+            state = "is no longer drained" if force else "is in service"
+            return Store(place.work.without_drained(entry.endpoint), (f"{entry.endpoint} {state}",))
+        if not isinstance(move, Waiting):
+            return move
+        waits.append(move)
+    return next(iter(waits), None)
+
+
+def _return(place: Workplace, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
+    server = place.server(entry.endpoint)
+    if silent := silence(server):
+        return Waiting(f"{server.key} {silent}")
+    if await_restart and server.process == entry.process:
+        return Waiting(f"{server.key} has not restarted yet")
+    known = instance_of(place.discovered, server.key)
+    if known.reading.has_failed or (known.process, known.replicating) != (server.process, server.replicating):
+        return Waiting(f"{server.key} is being read", server.key)
+    if server.key == place.primary.key:
+        return None
+    if move := _replicate(place, server, owner):
+        return move
+
+    for replica in map(place.server, entry.replicas[:1]):
+        rest = place.work.with_drained(replace(entry, replicas=entry.replicas[1:]))
+        if replica.key == place.primary.key or server.key in replica.sources:
+            return Store(rest)
+        request = ChangeRequest(ChangeKind.RELOCATE, replica.key, server.key, owner=owner, reason=entry.reason)
+        return Change(request, f"{replica.key} replicates from {server.key} again", rest)
+
+    for condition in place.conditions:
+        if condition.status != Condition.STATUS_TRUE and condition.instance == str(server.key):
+            if condition.type == Condition.TYPE_CONSISTENT and condition.status == Condition.STATUS_FALSE:
+                raise WorkRefused(f"{server.key} stays drained: {condition.evidence}; {condition.remedy}")
+            return Waiting(condition.evidence, server.key)
+    return None
+
+
+def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
+    """Return the next move until a server that responds is a replica that has caught up."""
+    role, key = place.role_of(server), server.key
+    broken = (channel for channel in server.channels if channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
+    if (channel := next(broken, None)) is not None and role is Role.REPLICA:
+        error = channel.sql_error or channel.io_error
+        raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}; see `primacy explain {key}`")
+    if role in (Role.DIVERGED, Role.COPYING) or (role is None and not server.sources):
+        raise WorkRefused(f"{key} stays drained, because its data is not that of its cluster: `primacy rebuild {key}`")
+    if role is not Role.REPLICA:
+        return Waiting(f"{key} has not rejoined yet{_blocker(place, key)}")
+    if server.takes_writes and server.server_uuid != place.record.partner:
+        return Waiting(f"{key} is not read-only{_blocker(place, key)}")
+    if not server.sources:
+        raise WorkRefused(f"{key} stays drained, because it has no source: `primacy rejoin {key}`")
+    for channel in server.channels:
+        if channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.OFF and not channel.io_errno:
+            request = ChangeRequest(ChangeKind.START_REPLICATION, key, channel=channel.name, owner=owner)
+            return Change(request, f"replication was started on {key}")
+        if not channel.replicating:
+            return Waiting(f"{key} does not replicate from {channel.source}: see `primacy explain {key}`")
+        if not _has_caught_up(place, server, channel):
+            lag = lag_of(server, channel.source)
+            return Waiting(f"{key} is catching up" + (f", {lag.total_seconds():.0f} s behind" if lag else ""))
+    return None
+
+
+def _blocker(place: Workplace, key: InstanceKey) -> str:
+    return f": {place.blockers[key]}" if key in place.blockers else ""
+
+
+def _has_caught_up(place: Workplace, replica: Instance, channel: ReplicationChannel) -> bool:
+    """Return whether a replica has reached a recent position of its source. Its lag omits what it has not received."""
+    mark, lag = place.marks.get(channel.source), lag_of(replica, channel.source)
+    if not channel.sql_delay and (lag is None or lag > _CAUGHT_UP):
+        return False
+    if mark is None:  # A source outside the cluster is not read.
+        return place.server(channel.source).cluster_id != place.record.cluster_id
+    if channel.gtid_positioning and not has_filters(replica):
+        wanted, has = executed(mark), received(replica, channel.source) if channel.sql_delay else executed(replica)
+        return wanted is not None and not without(wanted, has)
+    position = channel.read_position if channel.sql_delay else channel.executed_position
+    return position is not None and mark.binlog_position is not None and not mark.binlog_position.follows(position)
+
+
+def unprotected(place: Workplace) -> Waiting | None:
+    """Return a wait for a replica in service that is about to acknowledge commits, as one does that has returned."""
+    for replica in place.situation.direct_replicas:
+        goal = desired(place.situation, place.primary, replica)
+        is_due = goal is not None and goal.replica and replica.key not in place.situation.policy.drained
+        is_running = replica.reading.last_check_valid and replica.replicating
+        if is_due and is_running and _is_reconciled(place, replica) and not acknowledges(replica):
+            return Waiting(f"{replica.key} does not acknowledge commits yet")
+    return None
+
+
+# Joining and leaving.
+
+
+def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:
+    """Return whether a server that is to be added is a member already. One that has data of its own is refused."""
+    server, entry = place.server(endpoint), place.drain_of(endpoint)
+    is_ours = server.cluster_id == place.record.cluster_id and server.reading.last_check_valid
+    if not is_ours or (entry is not None and entry.joining) or place.role_of(server) is Role.COPYING:
+        return False
+    if entry is None and (server.replicating or server.key == place.primary.key):
+        return True
+    remedy = f"`primacy {'undrain' if entry else 'rebuild'} {server.key}`"
+    raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service: {remedy}")
+
+
+def join(place: Workplace, endpoint: InstanceKey, owner: str) -> Move | None:
+    """Return the next move that makes a blank server a replica. It is drained meanwhile, so it raises no alarm."""
+    if is_in_service(place, endpoint):
+        return unprotected(place)
+    server, entry = place.server(endpoint), place.drain_of(endpoint)
+    if entry is None or not entry.joining:
+        times = place.now, place.now + DEFAULT_DOWNTIME
+        entry = DrainedServer(server.key, owner, "it is being added", *times, recovery_id=place.new_id, joining=True)
+        return Store(place.work.with_drained(entry))
+    copy = place.ended(entry.recovery_id)
+    if copy is not None and not copy.state.promoted:
+        return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {copy.error}")
+    if copy is not None or (server.cluster_id == place.record.cluster_id and server.replicating):
+        return undrain(place, [endpoint], owner)
+    if instance_of(place.discovered, server.key).reading.has_failed:
+        return Waiting(f"{server.key} is being read", server.key)
+    return Copy(entry)
+
+
+def detach(place: Workplace, endpoint: InstanceKey, terms: DrainTerms) -> Move | None:
+    """Return the next move until a server can be forgotten: it is drained, and replicates from no member."""
+    if move := drain(place, [endpoint], terms):
+        return move
+    server = place.server(endpoint)
+    for channel in server.channels if server.reading.last_check_valid else ():
+        if place.server(channel.source).cluster_id == place.record.cluster_id:
+            request = ChangeRequest(ChangeKind.RESET_REPLICA, server.key, channel=channel.name, owner=terms.owner)
+            return Change(replace(request, reason=terms.reason), f"{server.key} no longer replicates")
+    return None

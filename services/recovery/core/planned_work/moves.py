@@ -1,0 +1,113 @@
+"""The input of planned work, and the moves that it returns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Role
+from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.situation import Situation, instance_of
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Workplace:
+    """A cluster without an open recovery.
+
+    Attributes:
+        situation: That of its primary, with new readings of all members.
+        discovered: The servers as discovery reports them, which is what routers and alarms follow.
+        marks: The first reading of each server in this request: the position that its replicas must reach.
+        conditions: What analysis reports.
+        blockers: Why the decision does not act on a server, with the remedy.
+        is_reconciled: primacy may change the semi-synchronous settings of its servers now.
+        ended: Returns a recovery of the journal by its ID; None = it has not started, or was evicted.
+        new_id: An unused ID for a recovery.
+    """
+
+    record: PublishedPrimary
+    situation: Situation
+    discovered: TopologySnapshot
+    marks: Mapping[InstanceKey, Instance]
+    conditions: Sequence[Condition]
+    blockers: Mapping[InstanceKey, str]
+    is_reconciled: bool
+    ended: Callable[[str], Recovery | None]
+    new_id: str
+
+    @property
+    def work(self) -> PlannedWork:
+        return self.record.planned_work
+
+    @property
+    def primary(self) -> Instance:
+        return self.situation.primary
+
+    @property
+    def now(self) -> datetime:
+        return self.situation.now
+
+    def server(self, endpoint: InstanceKey) -> Instance:
+        snapshot = self.situation.snapshot
+        return instance_of(snapshot, snapshot.known_as(endpoint))
+
+    def drain_of(self, endpoint: InstanceKey) -> DrainedServer | None:
+        key = self.server(endpoint).key
+        return next((drain for drain in self.work.drained if self.server(drain.endpoint).key == key), None)
+
+    def role_of(self, server: Instance) -> Role | None:
+        member = self.record.member(server.server_uuid)
+        return None if member is None else member.role
+
+
+@dataclass(frozen=True, slots=True)
+class Store:
+    """Write the record. With a `refusal`, the request then fails."""
+
+    work: PlannedWork
+    effects: tuple[str, ...] = ()
+    refusal: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Switchover:
+    """Start a switchover with this ID."""
+
+    target: InstanceKey
+    drain: DrainedServer
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """Start the rebuild of a blank server."""
+
+    drain: DrainedServer
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """Run a topology change. With `afterwards`, a failure is only reported, and that is stored in either case."""
+
+    request: ChangeRequest
+    effect: str
+    afterwards: PlannedWork | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """Nothing can be done now. `unread` is a server whose state discovery has not seen yet."""
+
+    reason: str
+    unread: InstanceKey | None = None
+
+
+Move = Store | Switchover | Copy | Change | Waiting

@@ -1,0 +1,57 @@
+"""Planned work on real servers: a roll with a command that fails once, and a blank server that replaces a member."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from services.shared.topology.server import Flavor
+from tests.integration.suite.test_suite_rebuild import supervised
+from tests.support.lab import Lab
+from tests.support.operator import named_shop, suite_of
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+
+
+async def test_roll_continues_after_a_failed_command_and_a_member_is_retired(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
+    first, second = sorted(fleet.replicas, key=lambda replica: replica.port)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        assert f"the command for {first.endpoint} ended" in await operator.run("roll shop -- false", code=1)
+        assert "would acknowledge" in await operator.run(f"drain {second.endpoint}", code=1)
+        assert f"{first.endpoint} is drained" in await operator.run("status shop", code=None)
+        await first.restart()
+        assert "--resume" in await operator.run("roll shop -- true", code=1)
+
+        await operator.run(f"roll shop --resume -- mkdir {tmp_path}/{{{{port}}}}")
+        assert all((tmp_path / str(server.port)).is_dir() for server in fleet)
+        assert "a switchover; no writes for" in await operator.run("status shop", code=None)
+        assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [2]
+
+        await operator.run("retire {p}")
+        assert not await fleet["p"].query("SHOW REPLICA STATUS")
+        assert fleet["p"].endpoint not in await suite.node(1).instances()
+
+
+async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: Lab, tmp_path: Path) -> None:
+    fleet, (blank,) = await lab.deploy("p -> a"), await lab.deploy("blank")
+    accounts, password_file = fleet.credentials, tmp_path / "admin"
+    password_file.write_text("secret-of-boss")
+    await blank.execute("CREATE USER boss IDENTIFIED BY 'secret-of-boss'", "GRANT ALL ON *.* TO boss WITH GRANT OPTION")
+    await blank.execute(f"DROP USER {accounts.reader.user}", f"DROP USER {accounts.management.user}")
+    grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
+    await fleet["p"].execute(*(f"GRANT {grant} TO {accounts.management.user}" for grant in grants))
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        add = f"add {blank.endpoint} --cluster shop"
+        assert "--admin-user" in await operator.run(add, code=1)
+        add += f" --admin-user boss --admin-password-file {password_file}"
+        assert "is not blank" in await operator.run(add, code=1)
+
+        await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
+        async with supervised(blank):
+            assert "is in service" in await operator.run(add)
+        assert await blank.query("SHOW DATABASES LIKE 'shop'")
+        assert "secret-of-boss" not in f"{await suite.node(1).audit_records()}{suite.logs()}"

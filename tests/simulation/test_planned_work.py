@@ -1,0 +1,108 @@
+"""Drains, rolls, new and retired servers, and drills."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import pytest
+from primacy.recovery.v1 import health_pb2, planned_work_pb2
+
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.differences import RELEASES
+from tests.simulation.promises import health_of
+from tests.simulation.test_promises import STRICT, THREE, run
+from tests.support.lab.topology import InstanceSpec
+
+pytestmark = pytest.mark.quick
+
+
+def _watch_alarms(fleet: Fleet) -> list[str]:
+    """Return a list that receives the problems of every verdict that is an alarm."""
+    alarms: list[str] = []
+
+    async def watch() -> None:
+        while True:
+            await asyncio.sleep(0.5)
+            if (health := health_of(fleet)).verdict > health_pb2.VERDICT_PENDING:
+                alarms.extend(cause.evidence for cause in health.conditions if cause.type == health.cause)
+
+    fleet.world.spawn(watch())
+    return alarms
+
+
+async def _upgrade(fleet: Fleet, serviced: list[str], key: InstanceKey) -> None:
+    server = fleet.world.server_at(key)
+    assert server is not None
+    assert server is not fleet.clusters[0].published
+    serviced.append(server.host)
+    fleet.checker.on_fault()
+    await server.shut_down()
+    await asyncio.sleep(8)
+    server.release = RELEASES[server.release.flavor][-1]
+    server.start()
+    fleet.checker.on_fault()
+
+
+@pytest.mark.parametrize(
+    ("flavor", "policy", "topology"),
+    [(Flavor.MYSQL, STRICT, THREE), (Flavor.MARIADB, "", "p@dc1 -> r1@dc2(r2@dc3)")],
+    ids=["strict", "chain"],
+)
+def test_roll_upgrades_with_one_switchover_and_no_alarm(flavor: Flavor, policy: str, topology: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, alarms, serviced = fleet.clusters[0], _watch_alarms(fleet), list[str]()
+        assert not await fleet.workstation.roll(cluster.cluster_id, partial(_upgrade, fleet, serviced))
+        await asyncio.sleep(8)
+        assert serviced == (["r1.dc2", "r2.dc3", "p.dc1"] if topology == THREE else ["r2.dc3", "r1.dc2", "p.dc1"])
+        assert (cluster.epoch, list(cluster.defects()), alarms) == (2, [], [])
+        assert health_of(fleet).last_promotion.HasField("stall")
+
+    run(script, topology, policy, flavor)
+
+
+def test_only_one_of_two_simultaneous_drains_gets_the_last_acknowledging_replica() -> None:
+    async def script(fleet: Fleet) -> None:
+        _, *replicas = fleet.clusters[0].members
+        results = await asyncio.gather(*(fleet.workstation.run(f"drain {replica.key}") for replica in replicas))
+        assert sorted(results) == [False, True]
+        assert [replica.variables.replica_enabled for replica in replicas] == [not drained for drained in results]
+
+    run(script, THREE, STRICT)
+
+
+def test_a_blank_server_replaces_the_primary_without_an_alarm() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, alarms, blank = fleet.clusters[0], _watch_alarms(fleet), fleet.add_server(InstanceSpec("n", "dc1"))
+        old = cluster.members[0]
+        cluster.members.append(blank)
+        assert await fleet.workstation.run(f"add {blank.key} --cluster {cluster.cluster_id}")
+        assert await fleet.workstation.run(f"retire {old.key}")
+        old.kill()
+        fleet.checker.on_fault()
+        cluster.members.remove(old)
+        fleet.world.servers.remove(old)
+        await asyncio.sleep(20)
+        assert (list(cluster.defects()), alarms, len(health_of(fleet).members)) == ([], [], 3)
+
+    run(script, THREE, STRICT)
+
+
+@pytest.mark.parametrize("is_healthy", [True, False])
+def test_a_drill_runs_only_in_a_healthy_cluster(is_healthy: bool) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        request = planned_work_pb2.SetDrillRequest(cluster=cluster.cluster_id, weekly=True)
+        request.begin_time.FromDatetime(fleet.world.time_of(fleet.world.now_s + 3))
+        await fleet.workstation.until_idle(request)
+        if not is_healthy:
+            cluster.members[2].kill()
+            fleet.checker.on_fault()
+        await asyncio.sleep(12)
+        drill = health_of(fleet).planned_work.drill
+        assert (cluster.epoch, "not healthy" in drill.problem) == (1 + is_healthy, not is_healthy)
+        assert drill.next_time.seconds - drill.last_time.seconds == 7 * 86_400
+
+    run(script, THREE)
