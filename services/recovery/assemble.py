@@ -196,7 +196,9 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=lambda: feeds.able()
         )
         renewals = AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate)
-        agents: AgentServicer = AgentServicer(lambda: node, lambda: group.recovery_endpoints, renewals)
+        agents: AgentServicer = AgentServicer(
+            lambda: node, lambda: group.recovery_endpoints, renewals, lambda *request: planned_work.hand_over(*request)
+        )
         node = RecoveryNode(
             settings.node,
             node_state,
@@ -263,7 +265,9 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
 
         monitoring = DiscoveryClient(discovery)
         declarations = Declarations(app, consensus, monitoring)
-        planned_work = PlannedWorkRequests(app, consensus, monitoring, declarations, ports.provision(keys))
+        planned_work: PlannedWorkRequests = PlannedWorkRequests(
+            app, consensus, monitoring, declarations, ports.provision(keys)
+        )
 
         def add_servicers(server: grpc.aio.Server) -> None:
             topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)

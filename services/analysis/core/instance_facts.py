@@ -29,6 +29,7 @@ from services.analysis.core.replica import (
     is_binlog_server,
     is_group_member,
     is_primary,
+    served_to_end,
     view_replica,
 )
 from services.shared.topology.instance import Instance
@@ -175,6 +176,8 @@ def circumstances_of(
     heard = None if answers else memory
     views = [view_replica(replica, names, heard, limits.lag, now) for replica in replicas]
     disproved = frozenset() if answers else disproved_claims(subject, replicas, views)
+    if subject.reading.shutting_down:
+        disproved |= served_to_end(subject, replicas, memory)
     silent = tuple(
         sorted(view.key for view in views if view.silent or (view.claims_to_replicate and view.key in disproved))
     )

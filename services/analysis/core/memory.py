@@ -106,6 +106,11 @@ class Memory:
             return timedelta()
         return seen - max(connection.received.time, channel.last_heartbeat_time or connection.received.time)
 
+    def unchanged_for(self, replica: Instance, channel: ReplicationChannel) -> timedelta:
+        """Return how long a connected channel has received no event; heartbeats do not count."""
+        connection, seen = self._connected.get(replica.key, {}).get(channel.name), replica.reading.last_seen_time
+        return timedelta() if connection is None or seen is None else seen - connection.received.time
+
     def forget(self, key: InstanceKey) -> None:
         self._connected.pop(key, None)
         self._suspected.pop(key, None)

@@ -73,6 +73,8 @@ _ORACLE: Final = frozenset({GtidKind.ORACLE})
 _MARIADB: Final = frozenset({GtidKind.MARIADB})
 _BINLOG_SERVER: Final = frozenset({GtidKind.BINLOG_SERVER})
 _NO_GTID: Final = ("", "No")
+_LAST_EVENTS: Final = timedelta(milliseconds=300)
+"""Longer than a retransmission of TCP."""
 _NO_DELAY: Final = timedelta()
 
 
@@ -183,6 +185,22 @@ def _gtid_kinds(replica: Instance, channels: Sequence[ReplicationChannel]) -> fr
         mariadb = replica.flavor is Flavor.MARIADB or any(channel.using_gtid for channel in channels)
         kinds = _MARIADB if mariadb else _ORACLE
     return kinds | _BINLOG_SERVER if is_binlog_server(replica) else kinds
+
+
+def served_to_end(source: Instance, replicas: Sequence[Instance], memory: Memory) -> frozenset[InstanceKey]:
+    """Return the replicas that receive nothing more from a source that is shutting down.
+
+    MySQL refuses all statements at once, but keeps its replicas connected for up to 8 s while any client is idle. A
+    replica that still receives events stays a witness: a failover would lose what it has not received yet.
+    """
+    missed_time, names = source.reading.first_missed_time, (source.key, *source.other_endpoints)
+    return frozenset(
+        replica.key
+        for replica in replicas
+        for channel in replica.channels
+        if channel.source in names and missed_time and (replica.reading.last_seen_time or missed_time) > missed_time
+        if memory.unchanged_for(replica, channel) >= _LAST_EVENTS
+    )
 
 
 def _is_silent(replica: Instance, channel: ReplicationChannel, memory: Memory) -> bool:

@@ -45,6 +45,7 @@ def after_failure(
         last_checked_time=_after(now, reading.last_seen_time),
         first_missed_time=min(reading.first_missed_time or now, now - elapsed),
         partial_success=failure.partial,
+        shutting_down=failure.shutting_down,
         error_number=failure.number,
         error=failure.problem,
         failure_kind=failure.kind,

@@ -34,12 +34,14 @@ class ProbeFailure:
     Attributes:
         number: Error number of MySQL or the operating system; 0 = none (a timeout).
         partial: The server responded, but some values could not be read.
+        shutting_down: It has reported its shutdown on the last connection, and refuses a new one.
     """
 
     kind: FailureKind
     number: int
     problem: str
     partial: bool = False
+    shutting_down: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -82,6 +83,7 @@ _MAX_BYTES: Final = 1 << 20
 """Maximum size of the data that a server reports about itself, without GTID sets."""
 _NEED_DISK: Final = frozenset({"binary_log", "events", "settings", "replicas"})
 """Statements that need the binary log or a temporary file, or whose result is incomplete without one that does."""
+_SERVER_SHUTDOWN: Final = 1053
 _MOST_HANGING: Final = 3
 """Maximum number of sessions that probes leave on a server."""
 _KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits"}
@@ -128,6 +130,7 @@ class Session:
         self._writes = ReadOnlyWrites()
         self._commits = CommitProgress()
         self._connection_id = 0
+        self._has_reported_shutdown = False
         self._hanging: list[int] = []  # Sessions of earlier probes that may still run on the server.
         self._gaps: dict[str, ReadingGap] = {}
         self._too_long: dict[str, ReadingGap] = {}  # Until the next full probe, over any connection.
@@ -183,7 +186,10 @@ class Session:
             return ServerReading(instance, tuple(self._gaps.values()), peer)
         except MysqlError as error:
             kind = _NUMBERED_KINDS.get(error.number) or _KINDS.get(type(error), FailureKind.REFUSED)
-            return ServerReading(ProbeFailure(kind, error.number, error.problem[:1024], partial=bool(error.completed)))
+            is_ending = self._has_reported_shutdown and error.number == errno.ECONNREFUSED
+            return ServerReading(
+                ProbeFailure(kind, error.number, error.problem[:1024], bool(error.completed), is_ending)
+            )
         except _MISSHAPEN as error:
             self.close()
             problem = f"the response could not be parsed: {type(error).__name__}: {error}"
@@ -209,8 +215,8 @@ class Session:
         if self._connection is not None and self._connection.is_open:
             try:
                 return self._read_over(self._connection, depth, fresh=False)
-            except ConnectionLost:
-                pass  # It may have been closed long ago; only a new connection shows the current state of the server.
+            except ConnectionLost as lost:  # It may have been closed long ago, so a new connection is tried.
+                self._has_reported_shutdown = lost.number == _SERVER_SHUTDOWN
         return self._read_over(self._connect(), depth, fresh=True)
 
     def _connect(self) -> MysqlConnection:
@@ -224,6 +230,7 @@ class Session:
         if self._aborted:
             raise ServerTimeout(str(self.key), 0, "no answer in time")
         connection.open()
+        self._has_reported_shutdown = False
         if self._connection_id:
             self._hanging = [*self._hanging[:_MOST_HANGING], self._connection_id]
         self._connection_id = connection.connection_id

@@ -31,6 +31,7 @@ from services.shared.runtime.mapping import duration_to_proto, enum_mapping
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.requests import fields_from_request
 
 log = logging.getLogger(__name__)
 
@@ -118,13 +119,23 @@ class AgentRenewals:
         return renewed
 
 
+def _hosts_of(context: Any) -> tuple[str, ...]:
+    """Return the names and addresses at which the servers of a calling agent may be."""
+    return tuple(sorted(certified_names(context) or [address_of(context.peer()).rpartition(":")[0].strip("[]")]))
+
+
 class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     """The `Agents` of this node."""
 
     def __init__(
-        self, node: Callable[[], RecoveryNode], nodes: Callable[[], Sequence[str]], renewals: AgentRenewals | None
+        self,
+        node: Callable[[], RecoveryNode],
+        nodes: Callable[[], Sequence[str]],
+        renewals: AgentRenewals | None,
+        hand_over: Callable[[InstanceKey, str, str], Awaitable[str]],
     ) -> None:
-        """Create it; `nodes` returns the recovery services of the group."""
+        """Create it; `nodes` returns the recovery services of the group, and `hand_over` is that of planned work."""
+        self._hand_over = hand_over
         self._node = node
         self._nodes = nodes
         self._renewals = renewals
@@ -139,9 +150,8 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     # The stream.
 
     async def Connect(self, requests: AsyncIterator[pb.ConnectRequest], context: Any) -> AsyncIterator[Any]:
-        hosts = sorted(certified_names(context) or [address_of(context.peer()).rpartition(":")[0].strip("[]")])
         chain = b"".join(context.auth_context().get("x509_pem_cert", ()))
-        stream = _Stream(tuple(hosts), x509.load_pem_x509_certificate(chain) if chain else None)
+        stream = _Stream(_hosts_of(context), x509.load_pem_x509_certificate(chain) if chain else None)
         log.info("recovery.agent_connected", extra={"caller": current_caller().name})
         reader = asyncio.create_task(self._read(requests, stream))
         self._streams.append(stream)
@@ -156,6 +166,15 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             reader.cancel()
             if stream.renewal is not None:
                 stream.renewal.cancel()
+
+    async def HandOver(self, request: pb.HandOverRequest, context: Any) -> pb.HandOverResponse:
+        request_id, node = fields_from_request(request, "request_id")["request_id"], self._node()
+        if not (node.may_act and node.state.ready):
+            return pb.HandOverResponse()
+        key = self._keys_of.get(_hosts_of(context), {}).get(request.port)
+        if key is None:
+            return pb.HandOverResponse(leads=True, outcome=f"this agent has reported no server at port {request.port}")
+        return pb.HandOverResponse(leads=True, outcome=await self._hand_over(key, request_id, f"agent of {key.host}"))
 
     def end_streams(self) -> None:
         for stream in self._streams:

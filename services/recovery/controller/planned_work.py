@@ -18,7 +18,7 @@ from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.registry_gates import moment
 from services.recovery.core.model.change import ChangeRefused
-from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, WorkRefused
+from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import RecordUpdate
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
@@ -33,6 +33,8 @@ from services.shared.runtime.errors import (
     DependencyUnavailable,
     EpochChanged,
     InstanceUnknown,
+    NoLeader,
+    NotLeader,
     RecordChanged,
     StaleFencingToken,
 )
@@ -205,6 +207,35 @@ class PlannedWorkRequests:
         await self.update(cluster, lambda work: replace(work, drill=drill))
         when = moment(drill.next_time) + (", and then every week" if drill.weekly else "")
         return Progress([f"{record.alias} switches over to {drill.target or 'its best replica'} at {when}"])
+
+    async def hand_over(self, key: InstanceKey, request_id: str, owner: str) -> str:
+        """Replace a primary that is about to stop; return the outcome, empty = there is none yet.
+
+        No operator has asked for the switchover, so whatever stops automatic work stops it, too.
+        """
+        if (own := self._state.records.get(request_id)) is not None:
+            if own.open:
+                return ""
+            switchover = own.recovery
+            if switchover.state.promoted:
+                return f"{switchover.successor} has replaced {key} as the primary"
+            return f"the switchover failed: {switchover.error}"
+        server = self._node.situation(key).primary
+        record = self._state.primaries.get(server.cluster_id)
+        if record is None or self._state.snapshot.known_as(record.endpoint) != key:
+            return f"{key} is not a primary"
+        if obstacle := self._node.policies.why_not_reconciled(server):
+            return f"{key} stays the primary: {obstacle}"
+        terms, kind = Terms(choose_target=True, reason="the server is being stopped"), RecoveryKind.SWITCHOVER
+        try:
+            await self._app.requests.start_on(
+                record.cluster_id, kind, terms, request_id, owner, Precondition(record.epoch)
+            )
+        except (PlanRefused, ObserveOnly) as refusal:
+            return f"{key} stays the primary: {refusal}"
+        except (RecoveryOpen, EpochChanged, NotLeader, NoLeader, DependencyUnavailable):
+            pass  # The next call tries again.
+        return ""
 
     async def update(self, cluster: str, change: Callable[[PlannedWork], PlannedWork]) -> PlannedWork:
         """Change the planned work of a cluster without reading its servers; return it as it was before."""

@@ -61,6 +61,7 @@ class Reading(Value, frozen=True):
     outdated: bool = False
     """It is not valid because it is old, and nothing says that the server fails: its next probe is late."""
     first_missed_time: datetime | None = None
+    shutting_down: bool = False
 
     def valid_within(self, window: timedelta) -> bool:
         """Return whether the last completed probe succeeded, and no later one has hung for longer than the window."""

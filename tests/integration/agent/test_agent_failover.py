@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
 import signal
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
@@ -19,6 +21,7 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.agent.binary_log import with_checksum
+from services.agent.settings import FILE_VARIABLE
 from services.shared.mysql.binlog import GTIDS, HEADER
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import LossRule
@@ -527,3 +530,12 @@ async def test_the_log_of_another_server_is_not_served(lab: Lab, tmp_path: Path,
         assert await rows(world.successor(failover)) == []
         assert failover.loss.state == pb.Loss.STATE_UNKNOWN
         assert "was written by server" in failover.loss.proof
+
+
+async def test_a_switchover_precedes_the_shutdown_of_a_primary(lab: Lab, tmp_path: Path) -> None:
+    async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
+        environment = {**os.environ, FILE_VARIABLE: str(world.agent.directory / "agent.toml")}
+        command = (sys.executable, "-m", "services.agent.hand_over", str(world.primary.pid))
+        for outcome in (f"has replaced {world.primary.endpoint} as the primary", "is not a primary"):
+            process = await asyncio.create_subprocess_exec(*command, env=environment, stdout=asyncio.subprocess.PIPE)
+            assert outcome in (await process.communicate())[0].decode(), world.logs()

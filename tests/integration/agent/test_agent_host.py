@@ -44,6 +44,9 @@ class Node(agent_pb2_grpc.AgentServiceServicer):
         self._results = asyncio.Queue[pb.AgentResult]()
         self._writing = asyncio.Lock()
 
+    async def HandOver(self, request: pb.HandOverRequest, context: Any) -> pb.HandOverResponse:
+        return pb.HandOverResponse()
+
     async def Connect(self, requests: Any, context: Any) -> None:  # type: ignore[override]
         self._context, self.stream_count = context, self.stream_count + 1
         async for request in requests:

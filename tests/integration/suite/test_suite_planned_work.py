@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from services.shared.topology.server import Flavor
 from tests.integration.suite.test_suite_rebuild import supervised
+from tests.support.eventually import eventually
 from tests.support.lab import Lab
 from tests.support.operator import named_shop, suite_of
 
@@ -55,3 +57,20 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
             assert "is in service" in await operator.run(add)
         assert await blank.query("SHOW DATABASES LIKE 'shop'")
         assert "secret-of-boss" not in f"{await suite.node(1).audit_records()}{suite.logs()}"
+
+
+async def test_primary_is_replaced_while_an_idle_client_delays_its_shutdown(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b")
+    async with suite_of(fleet, tmp_path) as suite:
+        await named_shop(suite, fleet)
+        _, idle_client = await asyncio.open_connection("127.0.0.1", fleet["p"].port)
+        stopping = asyncio.create_task(fleet["p"].shutdown())
+
+        async def is_replaced() -> bool:
+            return fleet["p"].endpoint not in await suite.node(1).primaries()
+
+        await eventually(is_replaced, within=30, message=suite.logs)
+        assert (await suite.node(1).instances())[fleet["p"].endpoint].reading.shutting_down
+        idle_client.close()
+        fleet["p"].kill()
+        await stopping

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -292,6 +293,6 @@ def recovery_node(
         audit,
         drain_timeout,
         side_effects,
-        AgentServicer(lambda: node, list, None),
+        AgentServicer(lambda: node, list, None, lambda *_: asyncio.sleep(0, "no agent connects")),
     )
     return node
