@@ -2,7 +2,8 @@
 
 Each client has a pool of 16 connections, and runs about 60 transactions a second. `python` uses primacy's client;
 `haproxy` connects through HAProxy, and validates each connection at its checkout. `FLAVOR=mysql|mariadb` selects one
-flavour, `MODE` one case, and `NODES` the size of the group. A case is a function in `CASES` that does the work.
+flavour, `MODE` one case, and `NODES` the size of the group. A case is a function in `CASES` that does the work;
+`add` runs only on MySQL, because a copy to MariaDB is the work of an operator's hook.
 
 | metric | meaning |
 |---|---|
@@ -23,34 +24,65 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from benchmarks.report import percentile, progress, report, table
+from services.agent.settings import FILE_VARIABLE
+from services.shared.registry.policy import Mode
 from services.shared.runtime.nodes import Service
+from tests.support.agent import agent_of
 from tests.support.behind_haproxy import haproxy_of
+from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.pooled_application import PooledApplication, through_proxy, with_client
 from tests.support.suite import Suite
+from tests.support.supervised import supervised
 
 BENCH: Final = "planned"
 METRICS: Final = ("application_errors", "unknown_outcomes", "longest_stall_ms", "lost_acknowledged_writes")
 _COMMITS: Final = 40
 """Commits of each client before and after the work."""
 _PATIENCE_S: Final = 60
+_COMMAND_S: Final = 300
+_CALL_BACK: Final = """
+import socket, sys
+with socket.socket(socket.AF_UNIX) as connection:
+    connection.connect(sys.argv[1])
+    connection.sendall(sys.argv[2].encode() + b"\\n")
+    connection.recv(1)
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Installation:
     """A cluster, its nodes, and the port of its HAProxy."""
 
+    lab: Lab
     fleet: Fleet
     suite: Suite
     cluster: str
     proxy_port: int
+    directory: Path
+
+    async def run(self, verb: str, *arguments: str) -> None:
+        """Run a command of `primacy`, which must succeed."""
+        done = await primacy(verb, "--nodes", str(self.suite.node(1).node), *arguments, within_s=_COMMAND_S)
+        assert done.code == 0, done
+
+    async def settled(self) -> None:
+        """Wait until every server is back, and the cluster is healthy."""
+
+        async def is_healthy() -> bool:
+            clusters = (await (await self.suite.leader()).health()).clusters
+            return all(cluster.verdict == health_pb2.VERDICT_HEALTHY for cluster in clusters)
+
+        await self.suite.settled(self.fleet, primary=await self.primary())
+        await eventually(is_healthy, within=_PATIENCE_S, message=self.suite.logs)
 
     async def primary(self) -> LabInstance:
         published = await (await self.suite.leader()).primaries()
@@ -80,7 +112,61 @@ async def switch_over(installation: Installation) -> None:
     progress(f"recorded stall: {recovery.stall.ToMilliseconds()} ms; {block.outcome}")
 
 
-CASES: Final[dict[str, Callable[[Installation], Awaitable[None]]]] = {"switchover": switch_over}
+async def patch(installation: Installation) -> None:
+    """Restart all servers with `primacy roll`. Its command calls back, because this process owns them."""
+    servers, socket = {server.port: server for server in installation.fleet}, str(installation.directory / "restart")
+
+    async def restart_one(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await servers[int(await reader.readline())].restart()
+        writer.close()
+
+    async with await asyncio.start_unix_server(restart_one, socket):
+        await installation.run("roll", installation.cluster, "--", sys.executable, "-c", _CALL_BACK, socket, "{port}")
+
+
+async def restart(installation: Installation) -> None:
+    """Restart the primary without an announcement."""
+    await (await installation.primary()).restart()
+
+
+async def restart_with_agent(installation: Installation) -> None:
+    """Restart the primary as systemd does with the drop-in of the package."""
+    primary = await installation.primary()
+    with tempfile.TemporaryDirectory(dir=installation.directory) as directory:
+        async with agent_of(installation.suite, Path(directory), primary) as agent:
+            environment = {**os.environ, FILE_VARIABLE: str(agent.directory / "agent.toml")}
+            command = (sys.executable, "-m", "services.agent.hand_over", str(primary.pid))
+            await (await asyncio.create_subprocess_exec(*command, env=environment, stdout=sys.stderr)).wait()
+            await primary.restart()
+
+
+async def add(installation: Installation) -> None:
+    """Add a blank MySQL server with the login of its administrator, and retire it."""
+    (blank,), accounts = await installation.lab.deploy("blank"), installation.fleet.credentials
+    password_file = installation.directory / "administrator"
+    password_file.write_text(password := uuid.uuid4().hex)
+    await blank.execute(
+        f"CREATE USER administrator IDENTIFIED BY '{password}'",
+        "GRANT ALL ON *.* TO administrator WITH GRANT OPTION",
+        *(f"DROP USER {account.user}" for account in (accounts.reader, accounts.management)),
+        *(f"DROP DATABASE {name}" for name in ("app", "lab")),
+    )
+    grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
+    await (await installation.primary()).execute(*(f"GRANT {grant} TO {accounts.management.user}" for grant in grants))
+    login = ("--admin-user", "administrator", "--admin-password-file", str(password_file))
+    async with supervised(blank):
+        await installation.run("add", blank.endpoint, "--cluster", installation.cluster, *login)
+    await installation.run("retire", blank.endpoint)
+    blank.kill()
+
+
+CASES: Final[dict[str, Callable[[Installation], Awaitable[None]]]] = {
+    "switchover": switch_over,
+    "patch": patch,
+    "restart-with-agent": restart_with_agent,
+    "restart": restart,
+    "add": add,
+}
 
 
 async def main() -> int:
@@ -89,6 +175,8 @@ async def main() -> int:
     for flavor in [Flavor(os.environ["FLAVOR"])] if os.environ.get("FLAVOR") else Flavor:
         async with installed(flavor, int(os.environ.get("NODES", "3"))) as installation:
             for case in [os.environ["MODE"]] if os.environ.get("MODE") else CASES:
+                if CASES[case] is add and flavor is Flavor.MARIADB:
+                    continue
                 figures: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
                 for _ in range(int(os.environ.get("RUNS", "10"))):
                     for client, metrics in (await measure(installation, CASES[case])).items():
@@ -111,14 +199,15 @@ async def installed(flavor: Flavor, node_count: int) -> AsyncIterator[Installati
             fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
             account = fleet.credentials.replication
             settings = {
-                "PRIMACY_RECOVERY_MYSQL_REPLICATION_USER": account.user,
-                "PRIMACY_RECOVERY_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(Path(directory))),
+                "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+                "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(Path(directory))),
             }
             async with Suite(fleet, Path(directory), nodes=node_count, settings=settings) as suite:
                 await suite.settled(fleet)
+                await suite.set_policy(mode=Mode.ACT, block_period=timedelta(seconds=1))
                 async with haproxy_of(suite, fleet) as (proxy, cluster, port):
                     await eventually(lambda: proxy.servers_up(f"{cluster}_primary"), within=30, retry_on=OSError)
-                    yield Installation(fleet, suite, cluster, port)
+                    yield Installation(lab, fleet, suite, cluster, port, Path(directory))
 
 
 async def measure(
@@ -126,7 +215,7 @@ async def measure(
 ) -> dict[str, dict[str, float]]:
     """Return the metrics of each client for one run of a case."""
     fleet, suite = installation.fleet, installation.suite
-    await suite.settled(fleet, primary=await installation.primary())
+    await installation.settled()
     nodes = [node.node.endpoint(Service.CONSENSUS) for node in suite.nodes]
     with (
         with_client(fleet, installation.cluster, nodes) as python,

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from services.shared.topology.server import Flavor
-from tests.integration.suite.test_suite_rebuild import supervised
 from tests.support.eventually import eventually
 from tests.support.lab import Lab
 from tests.support.operator import named_shop, suite_of
+from tests.support.supervised import supervised
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

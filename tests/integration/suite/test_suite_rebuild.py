@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator
@@ -24,6 +23,7 @@ from tests.support.lab.replication import is_replicating
 from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.recovery.lab_world import insert, is_writable, rows
 from tests.support.suite import Suite
+from tests.support.supervised import supervised
 
 pytestmark = pytest.mark.timeout(400)
 FLAVORS = [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor]
@@ -58,21 +58,6 @@ async def start(suite: Suite, line: str) -> None:
 
 async def has_rows(server: LabInstance, *numbers: int) -> bool:
     return sorted(await rows(server)) == list(numbers)
-
-
-@contextlib.asynccontextmanager
-async def supervised(server: LabInstance) -> AsyncIterator[None]:
-    """Start a MySQL server again when a clone has stopped it."""
-
-    async def restart() -> None:
-        await eventually(lambda: server.flavor is Flavor.MYSQL and not server.running, within=300)
-        await server.start()
-
-    supervisor = asyncio.create_task(restart())
-    try:
-        yield
-    finally:
-        supervisor.cancel()
 
 
 @contextlib.asynccontextmanager
