@@ -108,7 +108,7 @@ def test_every_defect_has_a_killer() -> None:
 
 def test_failure_names_its_seed_and_how_to_replay_it() -> None:
     with pytest.raises(
-        SimulationFailure, match=r"python -m tests\.raft_simulation --suite bare .*--from 1 "
+        SimulationFailure, match=r"python -m tests\.consensus\.raft_simulation --suite bare .*--from 1 "
     ) as failure:
         run_seed(1, 6.0, Defect.ACK_BEFORE_FSYNC, suite=Suite.BARE)
     assert failure.value.rule == "I6"
