@@ -62,6 +62,10 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(
             26, Violation.NEEDLESS_FAILOVER, id="a primary is replaced because of a reading from before its restart"
         ),
+        pytest.param(
+            5030, Violation.USELESS_REMEDY, id="the applier of a restarted replica waits for acknowledgements"
+        ),
+        pytest.param(4204, Violation.FALSE_HEALTHY, id="a restored former primary skips its own transactions"),
     ],
 )
 def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:

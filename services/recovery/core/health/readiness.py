@@ -119,8 +119,8 @@ def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, k
     )
     if known is not None and known.inputs == inputs:
         return known
-    found = weaknesses(cluster) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
-    return WorstCases(inputs, found, _silence_problem(situation, side_effects))
+    harms = weaknesses(cluster) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
+    return WorstCases(inputs, harms, _silence_problem(situation, side_effects))
 
 
 def _silence_problem(situation: Situation, side_effects: SideEffects) -> Condition | None:
@@ -134,8 +134,8 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     return not_ready("silent-primary-refused", evidence, remedy, situation.failed)
 
 
-def _broken_promises(failover: Plan, found: Iterable[Weakness]) -> Iterator[Condition]:
-    for harm, server, text in found:
+def _broken_promises(failover: Plan, harms: Iterable[Weakness]) -> Iterator[Condition]:
+    for harm, server, text in harms:
         if harm in _REASONS and not (harm is Harm.REPLICA_LOST and server in failover.lost_replicas):
             reason, remedy = _REASONS[harm]
             yield not_ready(reason, text, remedy.format(primary=failover.failed, server=server), server)
