@@ -66,6 +66,7 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
             5030, Violation.USELESS_REMEDY, id="the applier of a restarted replica waits for acknowledgements"
         ),
         pytest.param(4204, Violation.FALSE_HEALTHY, id="a restored former primary skips its own transactions"),
+        pytest.param(7109, Violation.USELESS_REMEDY, id="a primary that restarts writable keeps its restored channel"),
     ],
 )
 def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:

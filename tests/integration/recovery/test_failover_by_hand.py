@@ -8,7 +8,7 @@ import pytest
 
 from services.recovery.core.hooks import HookPoint
 from services.recovery.core.model.recovery import Record, Terms
-from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster
@@ -59,7 +59,10 @@ async def test_dead_server_that_is_named_is_replaced_whatever_hooks_say_and_fenc
                 assert [await is_writable(each) for each in (r, s)].count(True) == 1
 
                 await p.start()
-                assert (await node.closed(3)).recovery.kind is RecoveryKind.FORMER_PRIMARY
+                # If it is first read after its lock-out, the fence is the first step of a rejoin.
+                returned = (await node.closed(3)).recovery
+                assert returned.kind in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN)
+                assert (returned.steps[0].kind, returned.steps[0].state) == (StepKind.FENCE, StepState.DONE)
 
                 async def fenced() -> bool:
                     return not await is_writable(p)

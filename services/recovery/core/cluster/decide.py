@@ -94,6 +94,7 @@ def _note_members(members: Members, primary: Server) -> None:
 
     is_confirmed = primary.reading is not None and primary.reading.writable and not members.with_role(Role.CLAIMED)
     is_reset = primary.reading is not None and primary.reading.rewind is not None and members.lacks_position(primary)
+    is_confirmed = is_confirmed and not members.has_restored_channel(primary)
     if is_confirmed and (is_reset or not primary.is_recorded_process) and members.has_kept_everything(primary):
         members.note(Row.RESTARTED, primary, process=primary.process, position=primary.position)
 
@@ -242,6 +243,9 @@ def _restart(members: Members, primary: Server) -> Iterator[Action | Wait]:
         yield members.wait(Row.LOST_DATA, primary.key, *remedies.of_silent_holders(primary, holders))
     elif primary.has_restarted and primary.is_read_only:
         yield members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+    elif members.has_restored_channel(primary):
+        reason = "it has restarted with the channel from its predecessor"
+        yield members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
 
 
 def _findings(members: Members) -> Iterator[Action]:

@@ -341,6 +341,14 @@ class Members:
         probe_times = [replica.reading.last_checked_time for replica in replicas]
         return start_time is None or all(time is not None and time > start_time for time in probe_times)
 
+    def has_restored_channel(self, primary: Server) -> bool:
+        """Return whether a restarted primary replicates from a former one: a power cut can undo a channel's removal."""
+        sources = primary.reading.sources if primary.reading is not None and primary.has_restarted else ()
+        return any(
+            server.key in sources and self.was_primary(server) and not self.is_declared_partner(server)
+            for server in self._servers.values()
+        )
+
     def has_just_started(self, server: Server) -> bool:
         start_time = server.reading.start_time if server.reading is not None else None
         return start_time is not None and self.state.now - start_time < _JUST_STARTED

@@ -40,14 +40,14 @@ def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
 
 
 def plan_writable(situation: Situation) -> Plan:
-    """Plan to make a read-only primary writable, whether it has restarted or not."""
+    """Plan to make a read-only primary writable, and to remove a channel that its restart has restored."""
     primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
     setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"
     if not getattr(situation.policy, setting):
         return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
     if silent := silence(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    if primary.read_only is not True:
+    if primary.read_only is not True and not (restarted and primary.writable and primary.sources):
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
     if primary.group is not None:
         reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
@@ -58,8 +58,9 @@ def plan_writable(situation: Situation) -> Plan:
         (source.key for source in sources if restarted and source.server_uuid == situation.policy.partner != ""), None
     )
     for source in sources:
-        is_member = source.key in (situation.former_primaries or ()) or not silence(source)
-        is_restored = restarted and is_member and source.cluster_id == primary.cluster_id and partner is None
+        # A silent replica may have been promoted by hand; that matters only while this server takes no writes.
+        is_harmless = source.key in (situation.former_primaries or ()) or not silence(source) or primary.writable
+        is_restored = restarted and is_harmless and source.cluster_id == primary.cluster_id and partner is None
         if not is_restored and source.key != partner:
             return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
     operations = (*before_writes(situation, primary), SetReadOnly(False))
