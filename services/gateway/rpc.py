@@ -337,7 +337,7 @@ class Method:
 
 
 def public_methods() -> dict[str, Method]:
-    """Return all public methods by path. Methods for nodes only are not public."""
+    """Return all public methods by path. Methods for nodes or agents only are not public."""
     services = sorted({path.rpartition("/")[0].lstrip("/") for path in REQUIRED if path.startswith(_PREFIX)})
     return {method.path: method for service in services for method in _methods_of(service)}
 
@@ -351,7 +351,7 @@ def _methods_of(service: str) -> Iterator[Method]:
     for method in descriptor.methods:
         path = f"/{service}/{method.name}"
         role = REQUIRED.get(path, Role.NODE)
-        if role is Role.NODE or method.client_streaming:
+        if role in (Role.NODE, Role.AGENT) or method.client_streaming:
             continue
         yield Method(
             path,

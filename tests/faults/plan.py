@@ -210,6 +210,10 @@ ONLY_SIMULATED: Final = frozenset(
         Action.DOWNTIME,
         Action.RESTART_IN_DOWNTIME,
         Action.PROMOTE_WITHOUT_NODES,
+        Action.ROLL,
+        Action.DRAIN,
+        Action.RETIRE,
+        Action.ADD_BLANK,
         Action.MOVE_TO_OTHER_CLUSTER,
         Action.SPLIT,
     }

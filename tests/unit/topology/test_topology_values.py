@@ -293,6 +293,7 @@ FULL = Instance(
         (ReadingGap("replicas", 1227, "denied", "GRANT REPLICATION SLAVE ON *.* TO primacy"),),
         outdated=True,
         first_missed_time=NOW,
+        shutting_down=True,
     ),
     shares_uuid=True,
     moved=True,
@@ -302,7 +303,7 @@ FULL = Instance(
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
     process=1_790_000_000,
-    downtime=Downtime("me", "upgrade", NOW),
+    downtime=Downtime("me", "upgrade", NOW, is_drain=True),
     group=GroupState(
         "g",
         False,
