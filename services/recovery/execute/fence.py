@@ -104,15 +104,15 @@ def _operations(work: AnyWork) -> Operations:
     It may never have been read, have restarted with other settings, or have a disk that works again. Another plan would
     need another journal entry, while applications write.
     """
-    planned, assumed, found = work.command.step.operations, work.command.instance, work.instance
+    planned, assumed, actual = work.command.step.operations, work.command.instance, work.instance
     assert assumed is not None
     is_offline = False
     if not work.session.dialect.mariadb:
         work.session.read_ahead(Ahead.SEMI_SYNC, Ahead.REFUSING_VARIABLES)
-        found, is_offline = work.session.read_semi_sync(found), "offline_mode" in work.session.refusing_variables()
-    waits_as_planned = bool(found.semi_sync.source_enabled) is bool(assumed.semi_sync.source_enabled)
-    if assumed.stalled or assumed.flavor is not found.flavor or not waits_as_planned:
-        planned = sequences.make_read_only(found)
+        actual, is_offline = work.session.read_semi_sync(actual), "offline_mode" in work.session.refusing_variables()
+    waits_as_planned = bool(actual.semi_sync.source_enabled) is bool(assumed.semi_sync.source_enabled)
+    if assumed.stalled or assumed.flavor is not actual.flavor or not waits_as_planned:
+        planned = sequences.make_read_only(actual)
     if is_offline:  # An earlier fence was started but not completed.
         return tuple(dict.fromkeys((*planned, AllowWriteTransactions(), SetOfflineMode(False))))
     return planned
