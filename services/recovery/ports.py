@@ -10,7 +10,6 @@ from typing import Any, Protocol
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.agents import LogOffer
-from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
@@ -19,6 +18,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.procedures.changes.context import ServerDetails
 from services.shared.topology.channel import BinlogPosition, Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -12,10 +12,10 @@ from typing import Any, Final, TypeVar
 
 from services.discovery.core.observe import observe
 from services.recovery.core import operations as op
-from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead

@@ -25,9 +25,6 @@ from services.recovery.controller.new_recoveries import (
 )
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
-from services.recovery.core.change.change_context import ChangeContext, affected
-from services.recovery.core.change.planning import plan_change
-from services.recovery.core.change.server_changes import transactions_to_inject
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
 from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
@@ -52,6 +49,9 @@ from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.procedures.changes.context import ChangeContext, affected
+from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning

@@ -58,6 +58,19 @@ def descendants_below(snapshot: TopologySnapshot, between: Collection[InstanceKe
     )
 
 
+def sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[InstanceKey, ...]:
+    """Return the direct and indirect sources of an instance, nearest first."""
+    sources: dict[InstanceKey, None] = {}
+    waiting = [key]
+    while waiting:
+        here = snapshot.instances.get(waiting.pop(0))
+        for source in here.sources if here is not None else ():
+            if source not in sources and source != key:
+                sources[source] = None
+                waiting.append(source)
+    return tuple(sources)
+
+
 def read_from(replica: Instance, failed: InstanceKey) -> InstanceKey:
     """Return the source of a replica in a failover: the failed primary, or a dead replica of it."""
     sources = replica.sources

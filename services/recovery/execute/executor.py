@@ -19,7 +19,6 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
 
-from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import (
     Command,
     ErrantResult,
@@ -34,6 +33,7 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.positions import by_position
+from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.situation import unreadable
 from services.recovery.execute import rebuild, switchover
 from services.recovery.execute.adapter import Adapter, Threads

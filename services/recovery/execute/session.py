@@ -24,11 +24,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple, Self, TypeVar
 
-from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.operations import Kill, Operation
+from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.mysql.dialect import Dialect

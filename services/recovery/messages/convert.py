@@ -22,7 +22,6 @@ from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
-from services.recovery.core.change.outcome import has_no_effect, last_attempt
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
@@ -47,6 +46,7 @@ from services.recovery.core.model.planned_work import PlannedWork, Roll
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import Operation, Wait
+from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
 from services.shared.registry.observers import Observation, Observer, ObserverStanding

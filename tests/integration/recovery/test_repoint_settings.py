@@ -9,7 +9,7 @@ import pytest
 
 from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.model.step import StepState
-from services.recovery.core.procedures.steps import repoint_step
+from services.recovery.core.procedures.repoint import repoint_step
 from services.shared.topology.server import Flavor
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.recovery.fakes import FakeLease

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.step import StepKind
+from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.ports import LockOut
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

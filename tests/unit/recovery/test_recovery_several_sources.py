@@ -7,14 +7,14 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.planning import plan_change
 from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.plan import Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.positions import from_other_sources
-from services.recovery.core.procedures.steps import repoint_step
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.procedures.repoint import repoint_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings

@@ -54,7 +54,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import StopReplica, dialect_of
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.procedures.changes import change_topology
+from services.recovery.core.procedures.changes.procedure import change_topology
 from services.recovery.core.procedures.failover import failover
 from services.recovery.core.procedures.fence import fence_former_primary
 from services.recovery.core.procedures.rebuild import rebuild

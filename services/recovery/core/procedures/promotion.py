@@ -21,6 +21,7 @@ from services.recovery.core.operations import (
     dialect_of,
     undo_of,
 )
+from services.recovery.core.procedures.repoint import repoint_step
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.steps import (
     drain_step,
@@ -28,7 +29,6 @@ from services.recovery.core.procedures.steps import (
     how_to_protect,
     lost_steps,
     promote_step,
-    repoint_step,
     restore_steps,
     unstarted_step,
     waits_for,

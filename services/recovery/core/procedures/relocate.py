@@ -17,7 +17,6 @@ from typing import Final
 
 from services.recovery.core.candidates.choice import PREFERRED, choose_source, near, ranked
 from services.recovery.core.candidates.eligibility import why_banned, why_no_source
-from services.recovery.core.change.relocation import why_orphan_cannot_move
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -30,8 +29,8 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.positions import executed, held, missing, received, received_position
 from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.repoint import repoint_step, why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
-from services.recovery.core.procedures.steps import repoint_step
 from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
 from services.recovery.core.situation import Situation, instance_of, silence, unreadable
 from services.shared.topology.instance import Instance

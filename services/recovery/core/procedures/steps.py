@@ -18,6 +18,7 @@ from services.recovery.core.operations import (
     ChangeSource,
     EndRescue,
     KillSessions,
+    Operation,
     Operations,
     ResetReplica,
     SetReadLock,
@@ -25,8 +26,10 @@ from services.recovery.core.operations import (
     SetSemiSync,
     StartReplica,
     StartRescue,
+    StopReplica,
     Threads,
     WaitForClients,
+    WaitForReplication,
     dialect_of,
     undo_of,
 )
@@ -217,11 +220,6 @@ def promote_step(chosen: Instance, failed: Instance, interim: InstanceKey | None
     return step_on(chosen, StepKind.PROMOTE, operations, source=failed.key)
 
 
-def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, successor: InstanceKey) -> Step:
-    operations = sequences.repoint(replica, failed, source)
-    return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
-
-
 def lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPolicy) -> Iterator[Step]:
     """Yield the detachments that keep lost replicas from a returning former primary.
 
@@ -245,3 +243,23 @@ def restore_steps(taken: Sequence[Step]) -> tuple[Step, ...]:
         undos = dict.fromkeys(step.undo for step in steps)  # A repeated step is undone once.
         restores.append(Step(0, StepKind.RESTORE, key, tuple(chain(*undos)), dialect=steps[0].dialect))
     return tuple(restores)
+
+
+def change_step(instance: Instance, purpose: str, *operations: Operation, reversible: bool = True) -> Step:
+    """Return a step of a topology change, in its first lane."""
+    return step_on(instance, StepKind.CHANGE, operations, reversible=reversible, purpose=purpose, lane=1)
+
+
+def channel_name(instance: Instance, channel: ReplicationChannel) -> str | None:
+    """Return the channel name to use in statements; None: the instance has only one channel."""
+    return channel.name if len(instance.channels) > 1 or instance.upstreams else None
+
+
+def stop_step(replica: Instance, channel: ReplicationChannel) -> Step:
+    return change_step(replica, "stop replication", StopReplica(channel=channel_name(replica, channel)))
+
+
+def start_step(replica: Instance, channel: ReplicationChannel, timeout: timedelta) -> Step:
+    start = StartReplica(channel=channel_name(replica, channel))
+    wait = WaitForReplication(channel.source, channel=channel.name, timeout=timeout)
+    return change_step(replica, "start replication", start, wait)

@@ -20,9 +20,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.change.change_context import QuerySession, ServerDetails
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.operations import StartReplica, Threads
+from services.recovery.core.procedures.changes.context import QuerySession, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
 from services.recovery.execute.session import (

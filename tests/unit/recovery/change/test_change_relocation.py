@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.change.change_context import ChangeContext, affected
-from services.recovery.core.change.planning import plan_change
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.step import Step
 from services.recovery.core.operations import (
@@ -17,6 +15,8 @@ from services.recovery.core.operations import (
     WaitForPosition,
     WaitForTransactions,
 )
+from services.recovery.core.procedures.changes.context import ChangeContext, affected
+from services.recovery.core.procedures.changes.procedure import plan_change
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import GroupMember, GroupMemberRole, GroupState

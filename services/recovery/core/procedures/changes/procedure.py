@@ -1,4 +1,4 @@
-"""The next step of each lane of a change, and its effect, from the steps of its record. Pure.
+"""A requested topology change: the planner of each kind, and the procedure that runs a plan lane by lane. Pure.
 
 A lane continues while its steps succeed. If one fails, the completed steps of the lane are undone in reverse order, if
 there is something to undo; a step that was refused before any change counts as not started. A step without an answer is
@@ -7,13 +7,71 @@ repeated once if this is harmless. So every lane ends completed, undone, or with
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.changes import new_source, replication, server_changes
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 
 _TRIES: Final = 2
+_LANES_AT_ONCE: Final = 5
+"""Maximum number of servers changed in parallel: a bulk move must not look like an outage."""
+_PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
+    ChangeKind.RELOCATE: new_source.plan_relocate,
+    ChangeKind.RELOCATE_REPLICAS: new_source.plan_relocate_replicas,
+    ChangeKind.REPOINT: new_source.plan_repoint,
+    ChangeKind.MOVE_UP: new_source.plan_move_up,
+    ChangeKind.MAKE_CO_PRIMARY: new_source.plan_co_primary,
+    ChangeKind.TAKE_SIBLINGS: new_source.plan_take_siblings,
+    ChangeKind.TAKE_SOURCE: new_source.plan_take_source,
+    ChangeKind.REGROUP_REPLICAS: new_source.plan_regroup,
+    ChangeKind.DETACH: new_source.plan_detach,
+    ChangeKind.REATTACH: new_source.plan_reattach,
+    ChangeKind.START_REPLICATION: replication.plan_start,
+    ChangeKind.STOP_REPLICATION: replication.plan_stop,
+    ChangeKind.RESTART_REPLICATION: replication.plan_restart,
+    ChangeKind.RESET_REPLICA: replication.plan_reset,
+    ChangeKind.SKIP_TRANSACTION: replication.plan_skip,
+    ChangeKind.CHANGE_DELAY: replication.plan_delay,
+    ChangeKind.SET_READ_ONLY: server_changes.plan_read_only,
+    ChangeKind.ENABLE_GTID: replication.plan_enable_gtid,
+    ChangeKind.DISABLE_GTID: replication.plan_disable_gtid,
+    ChangeKind.INJECT_EMPTY: server_changes.plan_inject,
+    ChangeKind.SET_SEMI_SYNC: replication.plan_semi_sync_switch,
+    ChangeKind.PURGE_BINARY_LOGS: server_changes.plan_purge,
+    ChangeKind.KILL_QUERY: server_changes.plan_kill,
+}
+
+
+def plan_change(context: ChangeContext) -> ChangePlan:
+    """Return the plan for a request; a forbidden change is returned as a refused plan."""
+    try:
+        return _PLANNERS[context.request.kind](context)
+    except Refused as refused:
+        return context.refused(refused.refusal, refused.reason)
+
+
+def change_topology(run: Run) -> Procedure[None]:
+    """Run every lane to its end. A lane that fails is rolled back; after a cancellation, every unfinished one is."""
+    assert run.recovery.change is not None
+    lanes = run.recovery.change.lanes
+    while True:
+        steps, cancelled_by = run.recovery.steps, run.recovery.cancelled_by
+        due = [step for lane in lanes if (step := _next_step(lane, steps, back=bool(cancelled_by)))]
+        if not due:
+            break
+        with suppress(Abort):
+            yield Together(due[:_LANES_AT_ONCE])
+
+    succeeded = [_has_succeeded(lane, steps) for lane in lanes]
+    partly = RecoveryState.SUCCEEDED_WITH_LOSSES if any(succeeded) else RecoveryState.FAILED
+    error = ". ".join((*([f"cancelled by {cancelled_by}"] if cancelled_by else []), *_problems(lanes, steps)))
+    run.end(RecoveryState.SUCCEEDED if all(succeeded) else partly, error)
 
 
 def _attempts(steps: Sequence[Step], planned: Step, *kinds: StepKind) -> list[Step]:
@@ -27,13 +85,13 @@ def last_attempt(steps: Sequence[Step], planned: Step) -> Step | None:
     return next(reversed(_attempts(steps, planned, StepKind.CHANGE, StepKind.UNDO)), None)
 
 
-def next_step(lane: Sequence[Step], steps: Sequence[Step], *, back: bool = False) -> Step | None:
+def _next_step(lane: Sequence[Step], steps: Sequence[Step], *, back: bool = False) -> Step | None:
     """Return the next step of a lane, without a number; None if the lane has ended.
 
     Args:
         back: Start no further step: undo the lane unless it has succeeded.
     """
-    if has_succeeded(lane, steps):
+    if _has_succeeded(lane, steps):
         return None
     return (None if back else _next_change(lane, steps)) or _next_undo(lane, steps)
 
@@ -74,7 +132,7 @@ def _changed_nothing(step: Step) -> bool:
     return step.state is StepState.FAILED and step.remaining_statements == step.statements
 
 
-def has_succeeded(lane: Sequence[Step], steps: Sequence[Step]) -> bool:
+def _has_succeeded(lane: Sequence[Step], steps: Sequence[Step]) -> bool:
     ends = (last_attempt(steps, planned) for planned in lane)
     return all(end is not None and (end.kind, end.state) == (StepKind.CHANGE, StepState.DONE) for end in ends)
 
@@ -90,11 +148,11 @@ def _left_nothing(end: Step) -> bool:
     return _changed_nothing(end) or (end.state is StepState.DONE and not end.statements)
 
 
-def problems(lanes: Sequence[Sequence[Step]], steps: Sequence[Step]) -> Iterator[str]:
+def _problems(lanes: Sequence[Sequence[Step]], steps: Sequence[Step]) -> Iterator[str]:
     """Yield the error of each failed lane, in one sentence."""
     for lane in lanes:
         wrong = [step for planned in lane for step in _attempts(steps, planned, StepKind.CHANGE) if step.error]
-        if wrong and not has_succeeded(lane, steps):
+        if wrong and not _has_succeeded(lane, steps):
             clean = has_no_effect(lane, steps)
             left = "nothing was changed" if clean else "its steps list the statements that remain"
             yield f"{wrong[-1].instance}: {wrong[-1].error}; {left}"

@@ -10,12 +10,12 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.channel_steps import change_step
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
 from services.recovery.core.positions import executed, missing
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.steps import change_step
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.situation import Situation

@@ -5,17 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core import sequences
-from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.channel_steps import (
-    change_step,
-    channel_name,
-    check_settings,
-    pointed,
-    started,
-    stopped,
-    was_running,
-)
-from services.recovery.core.change.relocation import check_gtid, check_gtid_mode
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
 from services.recovery.core.operations import (
@@ -32,6 +21,9 @@ from services.recovery.core.operations import (
     WaitForReplication,
     dialect_of,
 )
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
+from services.recovery.core.procedures.steps import change_step, channel_name, start_step, stop_step
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
@@ -43,14 +35,16 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     channel = _attached(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
-    return context.plan((*_semi_sync_at_start(context, replica), started(replica, channel, context.request.timeout)))
+    return context.plan((*_semi_sync_at_start(context, replica), start_step(replica, channel, context.request.timeout)))
 
 
 def plan_restart(context: ChangeContext) -> ChangePlan:
     """Plan to restart both threads of a replica, so that they adopt changed settings."""
     replica = context.instance
     channel = _attached(context, replica)
-    operations = stopped(replica, channel).operations + started(replica, channel, context.request.timeout).operations
+    operations = (
+        stop_step(replica, channel).operations + start_step(replica, channel, context.request.timeout).operations
+    )
     restart = change_step(replica, "restart replication", *operations, reversible=False)
     return context.plan((*_semi_sync_at_start(context, replica), restart))
 
@@ -63,7 +57,7 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
     if threads == (ThreadState.OFF, ThreadState.OFF):
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already stopped")
     if not context.request.nicely:
-        return context.plan((stopped(replica, channel),))
+        return context.plan((stop_step(replica, channel),))
     if channel.sql_delay:
         raise Refused(
             ChangeRefusal.DELAYED,
@@ -75,7 +69,7 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
         (
             change_step(replica, "stop the IO thread", StopReplica(Threads.IO, name), StartReplica(Threads.SQL, name)),
             change_step(replica, "apply the rest of the relay log", WaitForApplier(channel=name, timeout=timeout)),
-            stopped(replica, channel),
+            stop_step(replica, channel),
         )
     )
 
@@ -85,7 +79,7 @@ def plan_reset(context: ChangeContext) -> ChangePlan:
     channel = context.channel_of(replica)
     return context.plan(
         (
-            stopped(replica, channel),
+            stop_step(replica, channel),
             change_step(replica, f"remove the channel from {channel.source}", ResetReplica(channel.name)),
         ),
         notes=("the account, the password and every setting of the channel are deleted: this cannot be undone",),
@@ -137,9 +131,9 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
         skip = change_step(replica, "skip one event group", SkipEventGroup())
     return context.plan(
         (
-            stopped(replica, channel),
+            stop_step(replica, channel),
             skip,
-            started(replica, channel, context.request.timeout),
+            start_step(replica, channel, context.request.timeout),
         ),
         notes=(f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}",),
     )
@@ -178,10 +172,10 @@ def plan_enable_gtid(context: ChangeContext) -> ChangePlan:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already uses GTID auto-positioning")
     check_gtid_mode(replica)
     positioned = replace(channel, gtid_positioning=True)
-    check_gtid(context, replica, context.answering(channel.source), positioned)
+    check_gtid(context.snapshot, replica, context.answering(channel.source), positioned)
     change = ChangeSource.of(channel, channel.source)
     why, ran = "switch to GTID auto-positioning", was_running(channel)
-    return context.plan((pointed(replica, channel, change, why, starts=ran),))
+    return context.plan((source_step(replica, channel, change, why, starts=ran),))
 
 
 def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
@@ -195,7 +189,7 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
     check_settings(replica, channel)
     change = ChangeSource.of(channel, channel.source, LATER)
     why, ran = "switch to file and offset", was_running(channel)
-    return context.plan((pointed(replica, channel, change, why, starts=ran),))
+    return context.plan((source_step(replica, channel, change, why, starts=ran),))
 
 
 def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
@@ -261,3 +255,8 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
 def acknowledges(replica: Instance) -> bool:
     """Return whether a replica is known to acknowledge now; unknown counts as no."""
     return bool(replica.semi_sync.replica_enabled) and replica.reading.last_check_valid and replica.replicating
+
+
+def was_running(channel: ReplicationChannel) -> bool:
+    """Return whether a channel was replicating: one of its threads is running or connecting."""
+    return ThreadState.ON in (channel.io_state, channel.sql_state) or channel.io_state is ThreadState.CONNECTING

@@ -1,6 +1,7 @@
-"""Moves one replica to another source: the requirements, and the steps. Pure.
+"""The re-point of one replica to another source: its steps, and its requirements. Pure.
 
-The requirements are the same for a requested move and for the orphans of a dead source (`procedures/relocate.py`).
+Promotions, the relocation of a dead source's replicas and requested changes all take their re-points from here. A check
+raises `Refused`. The replicas of a new primary are not checked here, but with its choice: see `candidates/outcome.py`.
 
 With GTID any source is possible. The replica is checked for errant transactions first: after the re-point they could
 spread. Its relay log must not have the only copy of a transaction, because a change of source deletes it.
@@ -17,18 +18,23 @@ its binary log has more than its source's.
 
 from __future__ import annotations
 
-from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, started, stopped
-from services.recovery.core.model.change import ChangeKind, ChangeRefusal, ChangeRequest, Refused
-from services.recovery.core.model.step import Step
+from dataclasses import replace
+from datetime import timedelta
+
+from services.recovery.core import sequences
+from services.recovery.core.model.change import ChangeRefusal, Refused
+from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.operations import (
     ChangeSource,
+    ExpectSource,
     PositionOf,
     StartReplicaUntil,
     StopReplica,
     WaitForPosition,
+    WaitForReplication,
     WaitForTransactions,
 )
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import (
     channel_from,
     executed,
@@ -40,28 +46,48 @@ from services.recovery.core.positions import (
     union,
     without,
 )
-from services.recovery.core.replicate_from import why_not_replicate_from
+from services.recovery.core.procedures.steps import change_step, start_step, stop_step
+from services.recovery.core.replicate_from import unread_settings, why_not_replicate_from
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.situation import Situation, instance_of, silence, sources_above
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, GroupMemberRole
+from services.shared.topology.snapshot import TopologySnapshot
 
 
-def position_steps(
-    context: ChangeContext, replica: Instance, channel: ReplicationChannel, target: Instance
+def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, successor: InstanceKey) -> Step:
+    """Return the re-point of a recovery; the step has a `source` only if that is not the successor."""
+    operations = sequences.repoint(replica, failed, source)
+    return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
+
+
+def steps_by_gtid(replica: Instance, channel: ReplicationChannel, target: Instance) -> tuple[Step, ...]:
+    """Return the steps of a requested re-point by GTID.
+
+    A MariaDB replica is refused by a source that lacks transactions of the replica: so replication is stopped first,
+    until the source has caught up with it.
+    """
+    repoint = _repointed(replica, channel, target.key)
+    if replica.flavor is not Flavor.MARIADB:
+        return (repoint,)
+    wait = change_step(target, f"catch up with {replica.key}", WaitForTransactions(replica.key))
+    return stop_step(replica, channel), wait, repoint
+
+
+def steps_by_position(
+    snapshot: TopologySnapshot, replica: Instance, channel: ReplicationChannel, target: Instance, timeout: timedelta
 ) -> tuple[Step, ...]:
     """Return the steps that move a replica by file and offset."""
-    source = context.snapshot.instances.get(channel.source)
+    source = snapshot.instances.get(channel.source)
     if source is not None and target.key in source.sources:
-        between = context.answering(source.key)
-        _check(replica, channel, between)
-        return _up(context, replica, channel, between, target)
+        _check_between(replica, channel, source)
+        return _up(replica, channel, source, target, timeout)
     if channel.source in target.sources:
-        _check(replica, channel, target)
-        return _below(context, replica, channel, target)
+        _check_between(replica, channel, target)
+        return _below(replica, channel, target, timeout)
     raise Refused(
         ChangeRefusal.NO_GTID,
         f"{replica.key} uses file and offset, which are not valid on {target.key}, so it can be moved "
@@ -70,8 +96,10 @@ def position_steps(
     )
 
 
-def _check(replica: Instance, channel: ReplicationChannel, between: Instance) -> None:
+def _check_between(replica: Instance, channel: ReplicationChannel, between: Instance) -> None:
     """Check that the server in between knows both positions while its replication is stopped."""
+    if silent := silence(between):
+        raise Refused(ChangeRefusal.UNREACHABLE, f"{between.key} {silent}")
     if between.read_only is not True:
         raise Refused(
             ChangeRefusal.WRITABLE,
@@ -85,31 +113,29 @@ def _check(replica: Instance, channel: ReplicationChannel, between: Instance) ->
 
 
 def _up(
-    context: ChangeContext, replica: Instance, channel: ReplicationChannel, source: Instance, target: Instance
+    replica: Instance, channel: ReplicationChannel, source: Instance, target: Instance, timeout: timedelta
 ) -> tuple[Step, ...]:
-    above, timeout = source.channels[0], context.request.timeout
+    above = source.channels[0]
     wait = WaitForPosition(PositionOf(source.key, own_log=True), timeout=timeout)
     return (
-        stopped(source, above),
+        stop_step(source, above),
         change_step(replica, f"apply the whole binary log of {source.key}", wait),
         _repointed(replica, channel, target.key, PositionOf(source.key)),
-        started(source, above, timeout),
+        start_step(source, above, timeout),
     )
 
 
-def _below(
-    context: ChangeContext, replica: Instance, channel: ReplicationChannel, sibling: Instance
-) -> tuple[Step, ...]:
-    beside, timeout, meeting = sibling.channels[0], context.request.timeout, PositionOf(replica.key)
+def _below(replica: Instance, channel: ReplicationChannel, sibling: Instance, timeout: timedelta) -> tuple[Step, ...]:
+    beside, meeting = sibling.channels[0], PositionOf(replica.key)
     reach = WaitForPosition(PositionOf(sibling.key), timeout=timeout)
     until = StartReplicaUntil(position_of=meeting), WaitForPosition(meeting, exact=True, timeout=timeout)
     return (
-        stopped(sibling, beside),
+        stop_step(sibling, beside),
         change_step(replica, f"reach the position of {sibling.key}", reach),
-        stopped(replica, channel),
+        stop_step(replica, channel),
         change_step(StopReplica().apply(sibling), f"stop exactly at the position of {replica.key}", *until),
         _repointed(replica, channel, sibling.key, PositionOf(sibling.key, own_log=True)),
-        started(sibling, beside, timeout),
+        start_step(sibling, beside, timeout),
     )
 
 
@@ -117,65 +143,48 @@ def _repointed(
     replica: Instance, channel: ReplicationChannel, target: InstanceKey, position: PositionOf | None = None
 ) -> Step:
     change = ChangeSource.of(channel, target, position)
-    return pointed(replica, channel, change, f"replicate from {target} instead of {channel.source}")
+    return source_step(replica, channel, change, f"replicate from {target} instead of {channel.source}")
 
 
-def check_relay_log(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> None:
-    """Check that another server has the unapplied changes of a replica, so that its relay log may be deleted."""
-    servers = (*context.snapshot.members(replica.cluster_id), instance_of(context.snapshot, channel.source))
-    if only_copy := why_only_copy(replica, channel.source, servers):
-        raise Refused(ChangeRefusal.RELAY_LOG_NEEDED, only_copy)
-
-
-def move_steps(context: ChangeContext, replica: Instance, target: Instance, *, alone: bool = False) -> tuple[Step, ...]:
-    """Return the steps that re-point a replica to another source.
-
-    Args:
-        alone: No other replica is moved, so replication on other servers may be stopped if there is no GTID.
-    """
-    channel = context.channel_of(replica)
-    if channel.source == target.key:
-        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
-    check_place(context, replica, target)
-    by_position = alone and not channel.gtid_positioning
-    if not by_position:
-        check_gtid(context, replica, target, channel)
-    check_relay_log(context, replica, channel)
-    if by_position:
-        return position_steps(context, replica, channel, target)
-    return repoint_steps(replica, channel, target)
+def source_step(
+    replica: Instance, channel: ReplicationChannel, change: ChangeSource, purpose: str, *, starts: bool = True
+) -> Step:
+    """Return the step that changes the source of a channel or its positioning; `starts`: even if it was stopped."""
+    stop, start = sequences.stop_and_start(replica, channel)
+    source = channel.source if change.config.source == channel.endpoint else change.config.source
+    then = (start, WaitForReplication(source, channel=channel.name)) if starts else ()
+    step = change_step(replica, purpose, ExpectSource(channel.name, channel.source), stop, change, *then)
+    return replace(step, source=source)
 
 
 def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Instance) -> str:
     """Return why a replica of the failed server cannot be re-pointed to another source at once; empty if it can."""
-    request = ChangeRequest(ChangeKind.RELOCATE, orphan.key, target.key)
-    context = ChangeContext(situation.snapshot, request, policy=situation.policy)
     channel = channel_from(orphan, situation.failed)
     assert channel is not None
     try:
-        check_place(context, orphan, target)
+        check_place(situation.snapshot, orphan, target, situation.policy)
         _check_positioning(orphan, target, channel)
-        check_sets(context, orphan, target, situation.failed, is_orphan=True)
+        check_sets(situation.snapshot, orphan, target, situation.failed, is_orphan=True)
     except Refused as refused:
         return refused.reason
     return ""
 
 
-def check_place(context: ChangeContext, replica: Instance, target: Instance) -> None:
+def check_place(snapshot: TopologySnapshot, replica: Instance, target: Instance, policy: PlanningPolicy) -> None:
     """Check that an instance may replicate from another, regardless of its transactions."""
     if replica.key == target.key:
         raise Refused(ChangeRefusal.SAME_INSTANCE, f"{replica.key} cannot replicate from itself")
-    if replica.key in context.above(target.key):
+    if replica.key in sources_above(snapshot, target.key):
         raise Refused(
             ChangeRefusal.TARGET_IS_DESCENDANT,
             f"{target.key} replicates from {replica.key}: this would create a replication loop",
         )
     _check_group(replica, target)
-    check_source(context, replica, target)
+    check_source(replica, target, policy)
 
 
-def check_source(context: ChangeContext, replica: Instance, target: Instance) -> None:
-    objection = why_not_replicate_from(replica, target, context.policy)
+def check_source(replica: Instance, target: Instance, policy: PlanningPolicy) -> None:
+    objection = why_not_replicate_from(replica, target, policy)
     if objection:
         raise Refused(
             ChangeRefusal.CANNOT_REPLICATE_FROM, f"{replica.key} cannot replicate from {target.key}: {objection}"
@@ -198,12 +207,19 @@ def _check_group(replica: Instance, target: Instance) -> None:
         )
 
 
-def check_gtid(context: ChangeContext, replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
+def check_relay_log(snapshot: TopologySnapshot, replica: Instance, channel: ReplicationChannel) -> None:
+    """Check that another server has the unapplied changes of a replica, so that its relay log may be deleted."""
+    servers = (*snapshot.members(replica.cluster_id), instance_of(snapshot, channel.source))
+    if only_copy := why_only_copy(replica, channel.source, servers):
+        raise Refused(ChangeRefusal.RELAY_LOG_NEEDED, only_copy)
+
+
+def check_gtid(snapshot: TopologySnapshot, replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
     """Check that a channel can continue at another source: by GTID, without a gap or errant transactions."""
     _check_positioning(replica, target, channel)
     check_gtid_mode(target)
     check_settings(replica, channel)
-    check_sets(context, replica, target, channel.source)
+    check_sets(snapshot, replica, target, channel.source)
 
 
 def _check_positioning(replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
@@ -223,8 +239,19 @@ def check_gtid_mode(instance: Instance) -> None:
         raise Refused(ChangeRefusal.NO_GTID, f"gtid_mode of {instance.key} is {mode}, not ON")
 
 
+def check_settings(replica: Instance, channel: ReplicationChannel) -> None:
+    """Check that all settings of a channel are known that a statement would reset without naming them."""
+    unread = unread_settings(channel)
+    if unread:
+        raise Refused(
+            ChangeRefusal.SETTING_LOST,
+            f"the {', '.join(unread)} of {replica.key} could not be read, and this change would reset it; "
+            "grant primacy's account SELECT on performance_schema",
+        )
+
+
 def check_sets(
-    context: ChangeContext,
+    snapshot: TopologySnapshot,
     replica: Instance,
     target: Instance,
     source: InstanceKey | None = None,
@@ -241,7 +268,7 @@ def check_sets(
     has = received(replica, source) if is_orphan and source is not None else executed(replica)
     # MariaDB refuses a replica that is ahead of it, and only a requested move waits for the new source.
     may_lag = not is_orphan or target.flavor is Flavor.MYSQL
-    gone, will_have = purged(target), _will_have(context, target, may_lag=may_lag)
+    gone, will_have = purged(target), _will_have(snapshot, target, may_lag=may_lag)
     if has is None or gone is None or will_have is None:
         unknown = replica.key if has is None else target.key
         raise Refused(
@@ -255,7 +282,7 @@ def check_sets(
         )
     alone = missing(has, will_have)
     if alone and source is not None:
-        above = context.snapshot.instances.get(source)
+        above = snapshot.instances.get(source)
         known = will_have, None if above is None else executed(above)
         alone = without(alone, from_other_sources(replica, source, known))
         if (
@@ -279,29 +306,16 @@ def check_sets(
         raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}: `primacy rebuild {replica.key}`")
 
 
-def _will_have(context: ChangeContext, target: Instance, *, may_lag: bool) -> GtidSet | None:
+def _will_have(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:
     """Return the transactions that a server has received; if it may lag, also those of the servers above it."""
     everything = executed(target)
     for source in target.sources:
         relayed = received(target, source)
         everything = union(everything, relayed) if everything is not None and relayed is not None else everything
-    for key in context.above(target.key) if may_lag else ():
-        upstream = context.snapshot.instances.get(key)
+    for key in sources_above(snapshot, target.key) if may_lag else ():
+        upstream = snapshot.instances.get(key)
         has = executed(upstream) if upstream is not None else None
         if everything is not None and type(has) is type(everything):
             assert has is not None
             everything = union(everything, has)
     return everything
-
-
-def repoint_steps(replica: Instance, channel: ReplicationChannel, target: Instance) -> tuple[Step, ...]:
-    """Return the steps of a re-point by GTID.
-
-    A MariaDB replica is refused by a source that lacks transactions of the replica: so replication is stopped first,
-    until the source has caught up with it.
-    """
-    repoint = _repointed(replica, channel, target.key)
-    if replica.flavor is not Flavor.MARIADB:
-        return (repoint,)
-    wait = change_step(target, f"catch up with {replica.key}", WaitForTransactions(replica.key))
-    return stopped(replica, channel), wait, repoint

@@ -20,7 +20,7 @@ from services.recovery.core.model.change import (
 from services.recovery.core.model.member import Member
 from services.recovery.core.model.step import Step, numbered
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.situation import silence
+from services.recovery.core.situation import silence, sources_above
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -121,16 +121,7 @@ class ChangeContext:
         )
 
     def above(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return the direct and indirect sources of an instance, nearest first."""
-        sources: dict[InstanceKey, None] = {}
-        waiting = [key]
-        while waiting:
-            here = self.snapshot.instances.get(waiting.pop(0))
-            for source in here.sources if here is not None else ():
-                if source not in sources and source != key:
-                    sources[source] = None
-                    waiting.append(source)
-        return tuple(sources)
+        return sources_above(self.snapshot, key)
 
     def plan(self, steps: Iterable[Step], left_out: Iterable[LeftOut] = (), notes: Iterable[str] = ()) -> ChangePlan:
         known = self.snapshot.instances.get(self.request.instance)

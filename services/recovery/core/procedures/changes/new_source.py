@@ -13,16 +13,6 @@ from types import MappingProxyType
 from services.recovery.core import sequences
 from services.recovery.core.candidates.choice import choose_source
 from services.recovery.core.candidates.outcome import outcome
-from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, was_running
-from services.recovery.core.change.relocation import (
-    check_gtid_mode,
-    check_relay_log,
-    check_sets,
-    check_source,
-    move_steps,
-)
-from services.recovery.core.change.replication import acknowledges
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.step import Step
 from services.recovery.core.operations import (
@@ -34,6 +24,21 @@ from services.recovery.core.operations import (
     dialect_of,
     sql_of,
 )
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.changes.replication import acknowledges, was_running
+from services.recovery.core.procedures.repoint import (
+    check_gtid,
+    check_gtid_mode,
+    check_place,
+    check_relay_log,
+    check_sets,
+    check_settings,
+    check_source,
+    source_step,
+    steps_by_gtid,
+    steps_by_position,
+)
+from services.recovery.core.procedures.steps import change_step
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -67,10 +72,10 @@ def plan_repoint(context: ChangeContext) -> ChangePlan:
             ChangeRefusal.NO_GTID, f"{replica.key} uses file and offset, which are lost when it is re-pointed"
         )
     check_settings(replica, channel)
-    check_relay_log(context, replica, channel)
+    check_relay_log(context.snapshot, replica, channel)
     again = ChangeSource.of(channel, channel.source)
     why = f"fetch the unapplied transactions again from {channel.source}"
-    return context.plan((replace(pointed(replica, channel, again, why), undo=()),))
+    return context.plan((replace(source_step(replica, channel, again, why), undo=()),))
 
 
 def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
@@ -109,10 +114,10 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     if source.read_only is not True:
         raise Refused(ChangeRefusal.WRITABLE, f"{source.key} is not read-only: {replica.key} would miss its writes")
     above = context.answering(context.channel_of(source).source)
-    up = move_steps(context, replica, above)
+    up = _move_steps(context, replica, above)
     sibling = replace(replica, channels=(channel.from_source(above.key),))
     halfway = replace(context, snapshot=context.snapshot.with_instances((sibling,)))
-    down = move_steps(halfway, source, sibling)
+    down = _move_steps(halfway, source, sibling)
     _check_acknowledgements(halfway, above.key, down)
     steps = (*up, *_rollback_barrier(sibling, source), *down)
     return replace(context.plan(steps, notes=_notes((replica, source))), target=above.key)
@@ -190,9 +195,30 @@ def _target(context: ChangeContext) -> InstanceKey:
     return target
 
 
+def _move_steps(
+    context: ChangeContext, replica: Instance, target: Instance, *, alone: bool = False
+) -> tuple[Step, ...]:
+    """Return the steps that re-point a replica to another source.
+
+    Args:
+        alone: No other replica is moved, so replication on other servers may be stopped if there is no GTID.
+    """
+    channel = context.channel_of(replica)
+    if channel.source == target.key:
+        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
+    check_place(context.snapshot, replica, target, context.policy)
+    by_position = alone and not channel.gtid_positioning
+    if not by_position:
+        check_gtid(context.snapshot, replica, target, channel)
+    check_relay_log(context.snapshot, replica, channel)
+    if by_position:
+        return steps_by_position(context.snapshot, replica, channel, target, context.request.timeout)
+    return steps_by_gtid(replica, channel, target)
+
+
 def _moved(context: ChangeContext, target: InstanceKey) -> ChangePlan:
     replica = context.instance
-    steps = move_steps(context, replica, context.answering(target), alone=True)
+    steps = _move_steps(context, replica, context.answering(target), alone=True)
     _check_acknowledgements(context, context.channel_of(replica).source, steps)
     plan = context.plan(steps, notes=_notes((replica,)))
     return replace(plan, target=target)
@@ -215,7 +241,7 @@ def _all_moved(
             left_out.append(LeftOut(replica.key, ChangeRefusal.CANNOT_REPLICATE_FROM, excluded[replica.key]))
             continue
         try:
-            move = move_steps(_by_channel(context, replica, source), context.answering(replica.key), below)
+            move = _move_steps(_by_channel(context, replica, source), context.answering(replica.key), below)
         except Refused as refused:
             left_out.append(LeftOut(replica.key, refused.refusal, refused.reason))
         else:
@@ -274,9 +300,9 @@ def _check(context: ChangeContext, replica: Instance, primary: Instance, channel
     if not channel.gtid_positioning:
         raise Refused(ChangeRefusal.NO_GTID, f"{replica.key} uses file and offset; a co-primary needs GTID")
     check_gtid_mode(primary)
-    check_source(context, primary, replica)
+    check_source(primary, replica, context.policy)
     # The primary would fetch errant transactions of the replica; if the primary has more, the replica fetches it.
-    check_sets(context, replica, primary)
+    check_sets(context.snapshot, replica, primary)
 
 
 def plan_detach(context: ChangeContext) -> ChangePlan:
@@ -284,11 +310,11 @@ def plan_detach(context: ChangeContext) -> ChangePlan:
     channel = context.channel_of(replica)
     if channel.source.host.startswith(DETACHED):
         raise Refused(ChangeRefusal.DETACHED, f"{replica.key} is already detached")
-    check_relay_log(context, replica, channel)
+    check_relay_log(context.snapshot, replica, channel)
     away = InstanceKey(DETACHED + channel.endpoint.host, channel.endpoint.port)
     change = _named(replica, channel, away)
     why = f"set a source address that does not exist: {away}"
-    return context.plan((pointed(replica, channel, change, why, starts=False),))
+    return context.plan((source_step(replica, channel, change, why, starts=False),))
 
 
 def plan_reattach(context: ChangeContext) -> ChangePlan:
@@ -298,7 +324,7 @@ def plan_reattach(context: ChangeContext) -> ChangePlan:
         raise Refused(ChangeRefusal.NOT_DETACHED, f"{replica.key} is not detached: its source is {channel.source}")
     source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
     change = _named(replica, channel, source)
-    return context.plan((pointed(replica, channel, change, f"replicate from {source} again"),))
+    return context.plan((source_step(replica, channel, change, f"replicate from {source} again"),))
 
 
 def _named(replica: Instance, channel: ReplicationChannel, source: InstanceKey) -> ChangeSource:
