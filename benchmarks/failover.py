@@ -263,7 +263,7 @@ async def _next_fleet(lab: Lab, suite: Suite, old: Fleet, setup: Setup) -> Fleet
 
 async def _acknowledge(suite: Suite) -> None:
     """Take note of what was recovered, as an operator does: or the fleet's brake would hold the next runs back."""
-    request = policy_pb2.AcknowledgeRequest(owner="bench", comment="seen", all=True)
+    request = policy_pb2.AcknowledgeRequest(owner="bench", reason="seen", all=True)
     await eventually(
         lambda: suite.running[0].recovery.Acknowledge(request, timeout=5),
         within=30,

@@ -57,7 +57,7 @@ async def _hand_over(
     await eventually(lambda: writer.count >= _WARM_WRITES, within=30)
     leader = await suite.leader()
     cluster = (await leader.instances())[primary.endpoint].cluster_id
-    request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, target=target.endpoint, owner="bench")
+    request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, successor=target.endpoint, owner="bench")
     started = (await leader.recovery.StartSwitchover(request, timeout=30)).recovery
 
     async def ended() -> recovery_pb2.Recovery | None:

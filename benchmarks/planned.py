@@ -96,7 +96,7 @@ async def switch_over(installation: Installation) -> None:
     request = recovery_pb2.StartSwitchoverRequest(
         request_id=str(uuid.uuid4()),
         cluster=primary.endpoint,
-        target=target.endpoint,
+        successor=target.endpoint,
         owner="benchmark",
         reason="benchmark",
     )

@@ -265,7 +265,7 @@ class HealthMonitor:
         reports = self._agents.get(cluster_id, {})
         if primary and reports:
             obstacles += tuple(
-                agent_problems(reports, primary.key, dry_run.plan.chosen if dry_run and dry_run.plan else None)
+                agent_problems(reports, primary.key, dry_run.plan.successor if dry_run and dry_run.plan else None)
             )
         ready = readiness.failover_ready(
             primary, members, policy, obstacles, dry_run, is_published=bool(published and primary)

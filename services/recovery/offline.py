@@ -3,7 +3,7 @@
     offline --failed HOST:PORT [--kind KIND] [--target HOST:PORT] [--any-target] FILE
 
 Prints the plan that the recovery service would make of this topology as one JSON object, a
-`primacy.recovery.v1.Plan`: `chosen`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
+`primacy.recovery.v1.Plan`: `successor`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
 protobuf JSON of a `TopologySnapshot`, as `primacy topology --output json` writes it; `-` is standard input. Beside the
 snapshot's own fields it may have `policy`, a `primacy.consensus.v1.Policy`, and those that `primacy analyze`
 reads. Files written by discovery are complete for every reachable instance. In handwritten files, omitted values have
@@ -165,7 +165,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _fail(f"{given.failed} is not in {given.file}, and no server there replicates from it", EXIT_UNKNOWN)
     planned = plan(_asked(situation, given))
     sys.stdout.write(_json(planned) + "\n")
-    return 0 if planned.chosen is not None and planned.refusal is None else EXIT_REFUSED
+    return 0 if planned.successor is not None and planned.refusal is None else EXIT_REFUSED
 
 
 def _asked(situation: Situation, given: argparse.Namespace) -> Situation:

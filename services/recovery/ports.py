@@ -137,7 +137,7 @@ class Consensus(Protocol):
             removed: Server UUIDs. The primary is removed only together with all other members.
         """
 
-    async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
+    async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
         """Acknowledge recoveries; return how many were not acknowledged before.
 
         Raises:

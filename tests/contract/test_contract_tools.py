@@ -142,7 +142,7 @@ async def test_a_plan_names_a_candidate_and_what_would_be_done_without_secrets(t
     request = {"instance": staging.primary}
     answer = await tool.call(staging.leader.recovery, f"{RECOVERY}/Plan", request)
     plan = answer.messages[0]["plan"]
-    assert plan["chosen"] in staging.replicas
+    assert plan["successor"] in staging.replicas
     assert {candidate["verdict"] for candidate in plan["candidates"]} >= {"CANDIDATE_VERDICT_CHOSEN"}
     assert all(candidate["reason"] for candidate in plan["candidates"])
     assert any(step.get("statements") for step in plan["steps"])
@@ -297,5 +297,7 @@ async def test_neither_the_off_switch_nor_a_switchover_is_open_to_another_unix_u
         async with relay_of(NOBODY, node.recovery) as endpoint, open_channel(endpoint) as channel:
             recovery = recovery_pb2_grpc.RecoveryServiceStub(channel)
             assert (await recovery.ListBlockers(recovery_pb2.ListBlockersRequest())).ByteSize() >= 0
-            switchover = recovery_pb2.StartSwitchoverRequest(cluster=staging.primary, target=target, validate_only=True)
+            switchover = recovery_pb2.StartSwitchoverRequest(
+                cluster=staging.primary, successor=target, validate_only=True
+            )
             await assert_refused(recovery.StartSwitchover(switchover), "operator")

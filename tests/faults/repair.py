@@ -68,11 +68,11 @@ async def restore(sites: Sites, checker: Checker) -> bool:
     for server in changed:
         await sites.command(f"discover {server}")  # Saves the wait for the next probe.
     if findings := await sites.call(Api.findings):
-        await sites.require("acknowledge --all --comment repaired")
+        await sites.require("acknowledge --all --reason repaired")
     for finding in findings:
         if finding.kind == analysis_pb2.FINDING_KIND_PRIMARY_REWOUND:  # Its remedy, once the data is equal again.
             checker.outcome.note(f"operator: acknowledges the rewind of {finding.instance}")
-            await sites.require(f"acknowledge --rewind {finding.instance} --comment repaired")
+            await sites.require(f"acknowledge --rewind {finding.instance} --reason repaired")
     since = time.time()
     if problem := await checker.persists(lambda: checker.outage(since, replicas), 2 * EVIDENCE_S):
         checker.outcome.note(f"operator: abandons the cluster: {problem}")

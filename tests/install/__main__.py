@@ -164,7 +164,7 @@ async def _kill_primary(installation: Installation) -> None:
     await installation.require_all_writes()
     await installation.enter(installation.machines["db-b"], "primacy recoveries")
     await old_primary.start()
-    await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --comment test")
+    await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --reason test")
     await installation.healthy(installation.machines["db-b"])
 
 

@@ -163,7 +163,11 @@ class Checker:
             if self._duration_s(("writable", member)) > _NOTICE_S and not member.channel.replicates:
                 self.violate(Violation.SECOND_WRITER_ENABLED, f"{server} is made writable beside {member}")
             is_donor = server.has_filter or not member.has_filter  # A filter changes the transactions in a binary log.
-            if recovery.target is None and is_donor and (rows := cluster.lacking_on(server) & member.data.rows):
+            if (
+                recovery.requested_successor is None
+                and is_donor
+                and (rows := cluster.lacking_on(server) & member.data.rows)
+            ):
                 is_chosen = member is cluster.rightful and member is not cluster.published
                 evidence = f"{server} is made writable without {len(rows)} acknowledged writes that {member} has"
                 self.violate(Violation.SECOND_PROMOTION if is_chosen else Violation.AVOIDABLE_LOSS, evidence)

@@ -53,24 +53,26 @@ def call_of(line: str) -> Call | None:
     """Return the request of a command that changes something; None for any other command."""
     match shlex.split(line):
         case ["switchover", cluster, "--to", target]:
-            return RECOVERY, recovery_pb2.StartSwitchoverRequest(cluster=cluster, target=target, start_replication=True)
+            return RECOVERY, recovery_pb2.StartSwitchoverRequest(
+                cluster=cluster, successor=target, start_replication=True
+            )
         case ["failover", cluster]:
             return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster)
         case ["failover", cluster, "--to", target]:
-            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster, target=target)
+            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster, successor=target)
         case ["recover", instance]:
             return RECOVERY, recovery_pb2.StartRecoveryRequest(instance=instance)
         case ["rejoin", instance]:
             return RECOVERY, recovery_pb2.StartRejoinRequest(instance=instance)
         case ["rebuild", instance]:
             return RECOVERY, recovery_pb2.StartRebuildRequest(instance=instance)
-        case ["acknowledge", "--rewind", instance, "--comment", _]:
+        case ["acknowledge", "--rewind", instance, "--reason", _]:
             return DISCOVERY, discovery_pb2.AcknowledgeRewindRequest(instance=instance)
-        case ["acknowledge", "--all", "--comment", comment]:
-            return RECOVERY, policy_pb2.AcknowledgeRequest(all=True, comment=comment)
-        case ["acknowledge", target, "--comment", comment]:
+        case ["acknowledge", "--all", "--reason", reason]:
+            return RECOVERY, policy_pb2.AcknowledgeRequest(all=True, reason=reason)
+        case ["acknowledge", target, "--reason", reason]:
             which: dict[str, Any] = {"instance" if ":" in target else "recovery_id": target}
-            return RECOVERY, policy_pb2.AcknowledgeRequest(comment=comment, **which)
+            return RECOVERY, policy_pb2.AcknowledgeRequest(reason=reason, **which)
         case ["read-only", instance, value]:
             return TOPOLOGY, topology_pb2.SetReadOnlyRequest(instance=instance, read_only=value == "on")
         case ["relocate", instance, "--below", source]:

@@ -42,7 +42,7 @@ async def _record(directory: Path) -> dict[str, Any]:
             await run(f"name set {fleet.primary.endpoint} shop")
             await run("policy set shop --failure-timeout 8s --reason example")
             await run(f"switchover shop --to {fleet['r1'].endpoint}")
-            await run("acknowledge --all --comment example")
+            await run("acknowledge --all --reason example")
             await suite.settled(fleet, primary=fleet["r1"])
             fleet["r1"].kill()
 

@@ -234,19 +234,19 @@ def close_from_proto(request: journal_pb2.CloseRecoveryRequest) -> CloseRecovery
 
 def acknowledge_from_proto(request: journal_pb2.AcknowledgeRecoveriesRequest) -> AcknowledgeRecoveries:
     owner = text_from_request(request.owner, "owner")
-    comment = text_from_request(request.comment, "comment", longest=MAX_STATEMENT)
+    reason = text_from_request(request.reason, "reason", longest=MAX_STATEMENT)
     match request.WhichOneof("which"):
         case "all":
-            return AcknowledgeRecoveries(owner, comment)
+            return AcknowledgeRecoveries(owner, reason)
         case "recovery_id":
             recovery_id = uuid_from_request(request.recovery_id, "recovery_id")
-            return AcknowledgeRecoveries(owner, comment, recovery_id=recovery_id)
+            return AcknowledgeRecoveries(owner, reason, recovery_id=recovery_id)
         case "cluster_id":
             cluster_id = uuid_from_request(request.cluster_id, "cluster_id")
-            return AcknowledgeRecoveries(owner, comment, cluster_id=cluster_id)
+            return AcknowledgeRecoveries(owner, reason, cluster_id=cluster_id)
         case "failed_instance":
             instance = text_from_request(request.failed_instance, "failed_instance")
-            return AcknowledgeRecoveries(owner, comment, failed_instance=instance)
+            return AcknowledgeRecoveries(owner, reason, failed_instance=instance)
         case _:
             raise InvalidField("which", "is required: a recovery, a cluster, an instance, or `all`")
 

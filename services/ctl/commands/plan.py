@@ -42,8 +42,9 @@ async def plan(
         str,
         typer.Option(metavar="KIND", help=f"{', '.join(KINDS)}; default: the kind that fits if this instance is dead."),
     ] = "",
-    target: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="For a takeover or switchover: the new primary.")
+    successor: Annotated[
+        str,
+        typer.Option("--to", "--target", metavar="HOST:PORT", help="For a takeover or switchover: the new primary."),
     ] = "",
     snapshot: Annotated[
         str,
@@ -57,7 +58,7 @@ async def plan(
     Shows the candidates with the reason why each is chosen or refused, the statements for each server, and the possible
     loss. The file for --snapshot is written by `primacy topology --output json`; it may also have a `policy` for the
     choice (such as {"prevent_cross_region": true}): see PlanningPolicy in recovery.proto. Hooks, stores, and policies
-    that forbid changes of an instance are only known to running nodes. A switchover without --target selects the best
+    that forbid changes of an instance are only known to running nodes. A switchover without --to selects the best
     replica. Exit code 1 if the request is impossible; 2 if the file is invalid.
     """
     named = failed or instance
@@ -66,17 +67,17 @@ async def plan(
     if kind and kind not in KINDS:
         raise CtlError(f"unknown kind {kind!r}; use one of {', '.join(KINDS)}", Exit.USAGE)
     if snapshot:
-        _plan_offline(snapshot, named, kind, target, session.output)
+        _plan_offline(snapshot, named, kind, successor, session.output)
         return Exit.OK
     request = recovery_pb2.PlanRequest(
         instance=parse_endpoint(named),
         kind=recovery_pb2.RecoveryKind.ValueType(KINDS[kind] if kind else 0),
-        target=parse_endpoint(target) if target else "",
+        successor=parse_endpoint(successor) if successor else "",
     )
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
     recovery_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
     session.show(lambda: plan_lines(recovery_plan, held_back), recovery_plan)
-    return Exit.OK if recovery_plan.chosen and not recovery_plan.refusal else Exit.REFUSED
+    return Exit.OK if recovery_plan.successor and not recovery_plan.refusal else Exit.REFUSED
 
 
 async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
@@ -90,10 +91,10 @@ async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
         return ""
 
 
-def _plan_offline(snapshot: str, failed: str, kind: str, target: str, output: OutputFormat) -> None:
+def _plan_offline(snapshot: str, failed: str, kind: str, successor: str, output: OutputFormat) -> None:
     arguments = ["--failed", str(parse_instance(failed)), "--any-target"]
     arguments += ["--kind", kind] if kind else []
-    arguments += ["--target", str(parse_instance(target))] if target else []
+    arguments += ["--target", str(parse_instance(successor))] if successor else []
     done = run_program(_OFFLINE, (*arguments, "--", snapshot), capture=True)
     if done.stdout and output is OutputFormat.JSON:
         sys.stdout.write(done.stdout)

@@ -43,7 +43,7 @@ ServerArgument = Annotated[str, typer.Argument(metavar="[HOST:PORT]", help="One 
 HostOption = Annotated[str, typer.Option("--host", metavar="HOST", help="All servers of this host.")]
 SiteOption = Annotated[str, typer.Option("--site", metavar="SITE", help="The servers of this site.")]
 OnlyClusterOption = Annotated[str, typer.Option("--cluster", metavar="CLUSTER", help="Only servers of this cluster.")]
-TargetOption = Annotated[
+SuccessorOption = Annotated[
     str, typer.Option("--to", metavar="HOST:PORT", help="The new primary; default: the best replica.")
 ]
 RestartOption = Annotated[
@@ -123,7 +123,7 @@ async def drain(
     host: HostOption = "",
     site: SiteOption = "",
     cluster: OnlyClusterOption = "",
-    target: TargetOption = "",
+    successor: SuccessorOption = "",
     duration: Annotated[
         str, typer.Option("--for", "--duration", metavar="DURATION", help="Length of the downtime; default: 12h.")
     ] = "",
@@ -139,7 +139,7 @@ async def drain(
     request = pb.DrainRequest(
         **_scope(instance, host, site),
         cluster=cluster,
-        target=target and parse_endpoint(target),
+        successor=successor and parse_endpoint(successor),
         duration=parse_optional_span(duration),
         owner=requester(),
         reason=reason,
@@ -179,7 +179,7 @@ async def roll(
         typer.Argument(metavar="-- COMMAND...", help="Runs here for each server; {host} and {port} are replaced."),
     ] = None,
     site: SiteOption = "",
-    target: TargetOption = "",
+    successor: SuccessorOption = "",
     await_restart: RestartOption = False,
     resume: Annotated[bool, typer.Option("--resume", help="Continue an unfinished roll with another command.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Discard the progress of an unfinished roll.")] = False,
@@ -208,7 +208,7 @@ async def roll(
         task=hashlib.sha256(repr((words, site)).encode()).hexdigest()[:16],  # A command may contain a password.
         resume=resume,
         site=site,
-        target=target and parse_endpoint(target),
+        successor=successor and parse_endpoint(successor),
         await_restart=await_restart,
         owner=requester(),
         reason=reason,
@@ -285,7 +285,7 @@ def _password(user: str, file: Path | None) -> str:
 async def retire(
     session: CommandSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member of a cluster; it may be dead.")],
-    target: TargetOption = "",
+    successor: SuccessorOption = "",
     reason: ReasonOption = "",
     plan: PlanOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
@@ -297,7 +297,7 @@ async def retire(
     """
     request = pb.RetireServerRequest(
         instance=parse_endpoint(instance),
-        target=target and parse_endpoint(target),
+        successor=successor and parse_endpoint(successor),
         owner=requester(),
         reason=reason,
         validate_only=plan,
@@ -314,14 +314,14 @@ async def set_drill(
         typer.Option(metavar="TIME", help="Such as 2027-01-05T03:00Z; without an offset, in this host's time zone."),
     ],
     weekly: Annotated[bool, typer.Option("--weekly", help="Repeat it every seven days.")] = False,
-    target: TargetOption = "",
+    successor: SuccessorOption = "",
 ) -> None:
     """Schedule a switchover, once or weekly. It is skipped unless the cluster is healthy then.
 
     It replaces an earlier schedule. `primacy status CLUSTER` shows the next drill, and the last promotion.
     """
     request = pb.SetDrillRequest(
-        cluster=cluster, weekly=weekly, target=target and parse_endpoint(target), owner=requester()
+        cluster=cluster, weekly=weekly, successor=successor and parse_endpoint(successor), owner=requester()
     )
     try:
         request.begin_time.FromDatetime(datetime.fromisoformat(at).astimezone())

@@ -247,7 +247,7 @@ async def list_recoveries(suite: Suite, request: pb.ListRecoveriesRequest) -> li
 @command()
 async def acknowledge(
     session: CommandSession,
-    comment: Annotated[str, typer.Option(help="Comment for the record; required.")],
+    reason: Annotated[str, typer.Option("--reason", "--comment", help="Reason, for the record; required.")],
     target: Annotated[
         str,
         typer.Argument(
@@ -268,12 +268,12 @@ async def acknowledge(
     """Acknowledge recoveries, so that they do not block others.
 
     An acknowledged recovery no longer counts for anti-flapping, as a failed attempt, or for the brake on automatic
-    recoveries. `primacy recoveries ID` shows the name and the comment.
+    recoveries. `primacy recoveries ID` shows the name and the reason.
     """
     request = _request(target, cluster, everything=everything)
-    request.owner, request.comment = owner or requester(), comment
+    request.owner, request.reason = owner or requester(), reason
     if rewind:
-        await _acknowledge_rewind(session, target, request.owner, comment)
+        await _acknowledge_rewind(session, target, request.owner, reason)
         return
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
@@ -286,9 +286,9 @@ async def acknowledge(
 _ACKNOWLEDGED: Final = {0: "No recovery was left to acknowledge.", 1: "One recovery was acknowledged."}
 
 
-async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, comment: str) -> None:
+async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, reason: str) -> None:
     """Clear the finding on every node: each has its own record."""
-    request = discovery_pb2.AcknowledgeRewindRequest(instance=parse_endpoint(server), owner=owner, reason=comment)
+    request = discovery_pb2.AcknowledgeRewindRequest(instance=parse_endpoint(server), owner=owner, reason=reason)
     call = DISCOVERY.call(lambda stub: stub.AcknowledgeRewind, request, passed_on=False)
     for answer in await session.suite.every(call, await known_nodes(session.suite)):
         if answer.error is not None:

@@ -34,8 +34,14 @@ from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
 _RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
 
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
-ExpectTargetOption = Annotated[
-    str, typer.Option(metavar="HOST:PORT", help="The new primary that --plan showed; refuse if it cannot be promoted.")
+ExpectSuccessorOption = Annotated[
+    str,
+    typer.Option(
+        "--expect-successor",
+        "--expect-target",
+        metavar="HOST:PORT",
+        help="The new primary that --plan showed; refuse if it cannot be promoted.",
+    ),
 ]
 
 
@@ -43,7 +49,7 @@ ExpectTargetOption = Annotated[
 async def switchover(
     session: CommandSession,
     cluster: ClusterArgument,
-    target: Annotated[
+    successor: Annotated[
         str, typer.Option("--to", metavar="HOST:PORT", help="The new primary: a direct replica of the old one.")
     ] = "",
     choose: Annotated[bool, typer.Option("--choose", help="Select the best replica.")] = False,
@@ -54,7 +60,7 @@ async def switchover(
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
     plan: PlanOption = False,
-    expect_target: ExpectTargetOption = "",
+    expect_successor: ExpectSuccessorOption = "",
     expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
@@ -70,19 +76,19 @@ async def switchover(
     request = pb.StartSwitchoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
-        target=parse_endpoint(target) if target else "",
-        choose_target=choose,
+        successor=parse_endpoint(successor) if successor else "",
+        choose_successor=choose,
         start_replication=start,
         catch_up_timeout=parse_optional_span(catch_up),
         owner=requester(),
         reason=reason,
         skip_hooks=skip_hooks,
         validate_only=plan,
-        expected_target=parse_endpoint(expect_target) if expect_target else "",
+        expected_successor=parse_endpoint(expect_successor) if expect_successor else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
-    if not (plan or expect_target or request_id):
-        await _announce_target(session, lambda stub: stub.StartSwitchover, request)
+    if not (plan or expect_successor or request_id):
+        await _announce_successor(session, lambda stub: stub.StartSwitchover, request)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartSwitchover, request))
     return await _show(session, answer, request.expected_epoch, wait_s)
 
@@ -94,14 +100,14 @@ async def failover(
         str,
         typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or the HOST:PORT of its dead primary."),
     ],
-    target: Annotated[
+    successor: Annotated[
         str, typer.Option("--to", metavar="HOST:PORT", help="The new primary; default: the best replica.")
     ] = "",
     catch_up: CatchUpOption = "",
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
     plan: PlanOption = False,
-    expect_target: ExpectTargetOption = "",
+    expect_successor: ExpectSuccessorOption = "",
     expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
@@ -118,38 +124,38 @@ async def failover(
     request = pb.StartFailoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
-        target=parse_endpoint(target) if target else "",
+        successor=parse_endpoint(successor) if successor else "",
         catch_up_timeout=parse_optional_span(catch_up),
         owner=requester(),
         reason=reason,
         skip_hooks=skip_hooks,
         validate_only=plan,
-        expected_target=parse_endpoint(expect_target) if expect_target else "",
+        expected_successor=parse_endpoint(expect_successor) if expect_successor else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
-    if not (plan or expect_target or request_id):
-        await _announce_target(session, lambda stub: stub.StartFailover, request)
+    if not (plan or expect_successor or request_id):
+        await _announce_successor(session, lambda stub: stub.StartFailover, request)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartFailover, request))
     return await _show(session, answer, request.expected_epoch, wait_s)
 
 
-async def _announce_target(
+async def _announce_successor(
     session: CommandSession,
     method: Method[recovery_pb2_grpc.RecoveryServiceAsyncStub, _RequestT, Any],
     request: _RequestT,
 ) -> None:
-    """Show the replica that a request would promote, and make it the expected target of the request.
+    """Show the replica that a request would promote, and make it the expected successor of the request.
 
     Not for a request that may be a repetition: its plan would be that of a second promotion.
     """
     dry_run = copy.deepcopy(request)
     dry_run.validate_only = True
     plan = (await session.suite.leader(RECOVERY.call(method, dry_run))).plan
-    if plan.refusal or not plan.chosen:
+    if plan.refusal or not plan.successor:
         return  # The request itself is refused with the reasons, and recorded as an attempt.
-    request.expected_target = plan.chosen
+    request.expected_successor = plan.successor
     old = f"{plan.instance} (epoch {request.expected_epoch})"
-    session.show_progress(line(f"replacing {old} with ", strong(plan.chosen)))
+    session.show_progress(line(f"replacing {old} with ", strong(plan.successor)))
     for warning in warning_lines(plan):
         session.show_progress(warning)
 
@@ -163,10 +169,10 @@ async def _show(
     if answer.HasField("recovery"):
         return await show_started(session, answer.recovery, wait_s)
     plan = answer.plan
-    if plan.refusal or not plan.chosen:
+    if plan.refusal or not plan.successor:
         session.show(lambda: plan_lines(plan), plan)
         return Exit.REFUSED
-    session.show(lambda: [*plan_lines(plan), run_plan_line(epoch, endpoint_text(plan.chosen))], plan)
+    session.show(lambda: [*plan_lines(plan), run_plan_line(epoch, endpoint_text(plan.successor))], plan)
     return Exit.OK
 
 

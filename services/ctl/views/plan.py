@@ -80,10 +80,10 @@ def warning_lines(plan: recovery_pb2.Plan) -> list[Line]:
     return [line(bad("warning"), f": {plan.warning}")] if plan.warning else []
 
 
-def run_plan_line(epoch: int, target: str = "") -> Line:
-    """Return the options that run a plan only in the cluster as it was shown; `target` is its new primary, if any."""
-    expect_target = f" --expect-target {target}" if target else ""
-    return line(f"to run this plan, replace --plan with --expect-epoch {epoch}{expect_target}")
+def run_plan_line(epoch: int, successor: str = "") -> Line:
+    """Return the options that run a plan only in the cluster as it was shown, with its new primary if it has one."""
+    expect_successor = f" --expect-successor {successor}" if successor else ""
+    return line(f"to run this plan, replace --plan with --expect-epoch {epoch}{expect_successor}")
 
 
 def _scenario(plan: recovery_pb2.Plan) -> Line:
@@ -94,12 +94,12 @@ def _scenario(plan: recovery_pb2.Plan) -> Line:
 
 
 def _outcome(plan: recovery_pb2.Plan) -> Line:
-    if not plan.chosen:
+    if not plan.successor:
         return line(bad("no recovery is possible" if plan.kind in DEATHS else "not possible"))
-    chosen = strong(endpoint_text(plan.chosen))
+    chosen = strong(endpoint_text(plan.successor))
     if plan.kind in _MOVES:
         return line("move its replicas below ", chosen)
-    return line("promote ", chosen) if plan.chosen != plan.instance else line(chosen, " stays the primary")
+    return line("promote ", chosen) if plan.successor != plan.instance else line(chosen, " stays the primary")
 
 
 def section(title: str, body: Sequence[Line]) -> list[Line]:
@@ -316,7 +316,7 @@ def change_lines(change: recovery_pb2.TopologyChange, result: str = "") -> list[
             "not changed", [line(endpoint_text(omitted.instance), ": ", omitted.reason) for omitted in change.left_out]
         ),
         *[line(warn("note "), note) for note in change.notes],
-        *([line(dim(f"change {change.change_id}"))] if change.change_id else []),
+        *([line(dim(f"recovery {change.recovery_id}"))] if change.recovery_id else []),
         *([line(good(result))] if result and change.state == change.STATE_SUCCEEDED else []),
     ]
 

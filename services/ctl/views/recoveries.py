@@ -190,9 +190,9 @@ def _acknowledged(recovery: pb.Recovery) -> list[Line]:
     if not recovery.HasField("acknowledgement"):
         if recovery.kind in _NEVER_FLAPPING and recovery.state == pb.Recovery.STATE_SUCCEEDED:
             return []
-        return [line(dim(f"not acknowledged: `primacy acknowledge {recovery.recovery_id} --comment …`"))]
+        return [line(dim(f"not acknowledged: `primacy acknowledge {recovery.recovery_id} --reason …`"))]
     note = recovery.acknowledgement
-    return [line(strong("acknowledged"), f" by {note.owner} at {time_text(note.acknowledge_time)}: {note.comment}")]
+    return [line(strong("acknowledged"), f" by {note.owner} at {time_text(note.acknowledge_time)}: {note.reason}")]
 
 
 def _facts(recovery: pb.Recovery) -> list[Line]:

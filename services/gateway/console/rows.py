@@ -153,7 +153,7 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         failed=record.failed_instance,
         successor=recovery.successor or None,
         change=_word(change_pb2.ChangeKind, change.kind, "CHANGE_KIND_") if recovery.HasField("change") else None,
-        target=change.source or None,
+        source=change.source or None,
         by=recovery.started_by,
         error=recovery.error,
         loss=loss,

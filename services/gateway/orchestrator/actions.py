@@ -390,22 +390,22 @@ async def _recover(asked: Asked, *, skip_hooks: bool = False) -> Any:
     return Envelope(ended.details["SuccessorKey"] or values.key(failed), ended.message)
 
 
-def _cluster_and_target(path: Sequence[str]) -> tuple[str, str | None]:
+def _cluster_and_successor(path: Sequence[str]) -> tuple[str, str | None]:
     """Return the cluster, named by a hint or by host and port, and the designated instance after it, if any."""
     size = 1 if len(path) % 2 else 2
     return hint_of(path[:size]), endpoint(path[size], path[size + 1]) if len(path) > size + 1 else None
 
 
-def _takeover(method: str, *, needs_target: bool = False, **fields: Any) -> Handler:
+def _takeover(method: str, *, needs_successor: bool = False, **fields: Any) -> Handler:
     """Return a handler for a planned or forced change of the primary."""
 
     async def handler(asked: Asked) -> Any:
-        hint, target = _cluster_and_target(asked.path)
-        if needs_target and target is None:
+        hint, successor = _cluster_and_successor(asked.path)
+        if needs_successor and successor is None:
             raise BadRequest("name the new primary, or use `force-master-failover`")
         cluster = await asked.client.cluster(hint)
         started = await asked.client.call(
-            RECOVERY, method, cluster=cluster, target=target, owner=asked.user, reason=_REASON, **fields
+            RECOVERY, method, cluster=cluster, successor=successor, owner=asked.user, reason=_REASON, **fields
         )
         return await _ended(asked, started.recovery)
 
@@ -416,7 +416,7 @@ async def _acknowledged(asked: Asked, details: Any, **which: Any) -> Envelope:
     comment = asked.query.get("comment", "")
     if not comment:
         raise BadRequest("an acknowledgement needs a comment")
-    response = await asked.client.call(RECOVERY, "Acknowledge", owner=asked.user, comment=comment, **which)
+    response = await asked.client.call(RECOVERY, "Acknowledge", owner=asked.user, reason=comment, **which)
     return Envelope(details, f"Acknowledged {response.count} recoveries")
 
 
@@ -545,9 +545,9 @@ ACTIONS: Final[Mapping[str, Handler]] = {
     "recover": _recover,
     "recover-lite": partial(_recover, skip_hooks=True),
     "graceful-master-takeover": _takeover("StartSwitchover", start_replication=False),
-    "graceful-master-takeover-auto": _takeover("StartSwitchover", start_replication=True, choose_target=True),
+    "graceful-master-takeover-auto": _takeover("StartSwitchover", start_replication=True, choose_successor=True),
     "force-master-failover": _takeover("StartFailover"),
-    "force-master-takeover": _takeover("StartFailover", needs_target=True),
+    "force-master-takeover": _takeover("StartFailover", needs_successor=True),
     "ack-recovery": _acknowledge,
     "ack-all-recoveries": _acknowledge_all,
     "disable-global-recoveries": _switch("off", "disabled"),

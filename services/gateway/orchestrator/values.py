@@ -344,7 +344,7 @@ def recovery(record: recovery_pb2.Recovery) -> Values:
         "ProcessingNodeHostname": record.node,
         "Acknowledged": is_known,
         "AcknowledgedBy": record.acknowledgement.owner if is_known else "",
-        "AcknowledgedComment": record.acknowledgement.comment if is_known else "",
+        "AcknowledgedComment": record.acknowledgement.reason if is_known else "",
     }
 
 

@@ -83,9 +83,9 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
         if "begin_time" in given:
             if not timedelta() < given["begin_time"] - utc_now() <= _YEAR:
                 raise InvalidField("begin_time", "is not within the next year")
-            if request.weekly and request.target:
-                raise InvalidField("target", "would be the primary after the first week: leave it out")
-            drill = Drill(_owner(given), given["begin_time"], request.weekly, given.get("target"))
+            if request.weekly and request.successor:
+                raise InvalidField("successor", "would be the primary after the first week: leave it out")
+            drill = Drill(_owner(given), given["begin_time"], request.weekly, given.get("successor"))
         return pb.SetDrillResponse(progress=_to_proto(await self._work.set_drill(request.cluster, drill)))
 
 
@@ -103,7 +103,7 @@ def _terms(
     downtime: timedelta = DEFAULT_DOWNTIME,
 ) -> DrainTerms:
     given = fields_from_request(request)
-    return DrainTerms(_owner(given), given["reason"].strip() or default_reason, downtime, given.get("target"))
+    return DrainTerms(_owner(given), given["reason"].strip() or default_reason, downtime, given.get("successor"))
 
 
 def _owner(given: dict[str, Any]) -> str:

@@ -159,12 +159,12 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def Plan(self, request: pb.PlanRequest, context: Any) -> pb.PlanResponse:
         given = convert_requests.fields_from_request(request, "instance")
-        failed, kind, target = given["instance"], given["kind"], given.get("target")
+        failed, kind, successor = given["instance"], given["kind"], given.get("successor")
         if kind is RecoveryKind.RECONCILE:
             durability = values_of(Policy(durability=request.durability)).get("durability")
             plan = await self._app.requests.plan_durability(failed, durability)
         else:
-            plan = await self._app.requests.plan(failed, kind, target)
+            plan = await self._app.requests.plan(failed, kind, successor)
         return pb.PlanResponse(plan=convert.plan_to_proto(plan))
 
     async def StartRecovery(self, request: pb.StartRecoveryRequest, context: Any) -> pb.StartRecoveryResponse:
@@ -181,7 +181,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return pb.StartRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartFailover(self, request: pb.StartFailoverRequest, context: Any) -> pb.StartFailoverResponse:
-        kind = RecoveryKind.FORCED_TAKEOVER if request.target else RecoveryKind.FORCED_FAILOVER
+        kind = RecoveryKind.FORCED_TAKEOVER if request.successor else RecoveryKind.FORCED_FAILOVER
         return pb.StartFailoverResponse(**await self._start_on(request, kind))
 
     async def StartRejoin(self, request: pb.StartRejoinRequest, context: Any) -> pb.StartRejoinResponse:

@@ -242,8 +242,8 @@ class ConsensusClient:
         )
         await _call("", self.state.SetDurabilityState(request, timeout=_WRITE_TIMEOUT_S))
 
-    async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
-        request = journal_pb2.AcknowledgeRecoveriesRequest(owner=owner, comment=comment)
+    async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
+        request = journal_pb2.AcknowledgeRecoveriesRequest(owner=owner, reason=reason)
         if which.recovery_id:
             request.recovery_id = which.recovery_id
         elif which.cluster_id:

@@ -76,7 +76,7 @@ class Drills:
 
     async def _switch_over(self, record: PublishedPrimary, drill: Drill) -> str:
         """Return why the primary was not replaced; empty if it was."""
-        terms = Terms(drill.target, choose_target=True, reason="drill")
+        terms = Terms(drill.successor, choose_successor=True, reason="drill")
         try:
             recovery, _ = await self._app.requests.start_on(
                 record.cluster_id, RecoveryKind.SWITCHOVER, terms, "", drill.owner, Precondition(record.epoch)

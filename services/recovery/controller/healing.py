@@ -11,7 +11,7 @@ from typing import Final, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.healing import COMMENT, healed_promotions
+from services.recovery.core.cluster.healing import HEALED_REASON, healed_promotions
 from services.recovery.core.model.recovery import RecoverySelection
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError
@@ -36,7 +36,7 @@ async def lift_blocks(node: RecoveryNode) -> NoReturn:
             since = _true_since(state.conditions.get(cluster_id, ()))
             for recovery in healed_promotions(cluster, records, since, period, utc_now()):
                 try:
-                    await node.consensus.acknowledge("primacy", COMMENT, RecoverySelection(recovery.recovery_id))
+                    await node.consensus.acknowledge("primacy", HEALED_REASON, RecoverySelection(recovery.recovery_id))
                 except DomainError:  # The next round tries again.
                     break
                 log.info("recovery.block_lifted", extra={"cluster": cluster_id, "recovery_id": recovery.recovery_id})

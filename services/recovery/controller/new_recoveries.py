@@ -113,7 +113,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
     if not action.is_reported and not recovery.kind.counts_as_promotion:
         recovery = replace(recovery, orchestrator_code="", detect_time=recovery.start_time)
     if action.row is Row.ADOPT:
-        recovery = replace(recovery, terms=Terms(target=action.target))
+        recovery = replace(recovery, terms=Terms(successor=action.target))
     elif action.target is not None:
         server = instance_of(snapshot, action.server)
         recovery = replace(

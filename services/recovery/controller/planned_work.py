@@ -122,7 +122,7 @@ class PlannedWorkRequests:
             for place in await asyncio.gather(*map(self._workplace, jobs)):
                 new = [key for key in servers[place.record.cluster_id] if dry_run or place.drain_of(key) is None]
                 if dry_run or self._state.open_record(place.record.cluster_id) is None:
-                    effects = drains.plan_drain(place, new, terms.target)
+                    effects = drains.plan_drain(place, new, terms.successor)
                     progress.effects += effects if dry_run else ()
         return progress if dry_run else await self._advance(jobs, wait, progress)
 
@@ -202,11 +202,11 @@ class PlannedWorkRequests:
         if drill is None or drill.next_time is None:
             await self.update(cluster, lambda work: replace(work, drill=None))
             return Progress([f"{record.alias} has no drill"])
-        if drill.target is not None and self._state.member_at(record.cluster_id, drill.target) is None:
-            raise WorkRefused(f"{drill.target} is not a member of {record.alias}")
+        if drill.successor is not None and self._state.member_at(record.cluster_id, drill.successor) is None:
+            raise WorkRefused(f"{drill.successor} is not a member of {record.alias}")
         await self.update(cluster, lambda work: replace(work, drill=drill))
         when = moment(drill.next_time) + (", and then every week" if drill.weekly else "")
-        return Progress([f"{record.alias} switches over to {drill.target or 'its best replica'} at {when}"])
+        return Progress([f"{record.alias} switches over to {drill.successor or 'its best replica'} at {when}"])
 
     async def hand_over(self, key: InstanceKey, request_id: str, owner: str) -> str:
         """Replace a primary that is about to stop; return the outcome, empty = there is none yet.
@@ -226,7 +226,7 @@ class PlannedWorkRequests:
             return f"{key} is not a primary"
         if obstacle := self._node.policies.why_not_reconciled(server):
             return f"{key} stays the primary: {obstacle}"
-        terms, kind = Terms(choose_target=True, reason="the server is being stopped"), RecoveryKind.SWITCHOVER
+        terms, kind = Terms(choose_successor=True, reason="the server is being stopped"), RecoveryKind.SWITCHOVER
         try:
             await self._app.requests.start_on(
                 record.cluster_id, kind, terms, request_id, owner, Precondition(record.epoch)
@@ -313,7 +313,7 @@ class PlannedWorkRequests:
             if isinstance(move, Copy):
                 await requests.start_rebuild(entry.endpoint, record.cluster_id, entry.recovery_id, entry.owner, epoch)
                 return [f"the copy to {entry.endpoint} has started: recovery {entry.recovery_id}"]
-            terms, kind = Terms(move.target, reason=entry.reason), RecoveryKind.SWITCHOVER
+            terms, kind = Terms(move.successor, reason=entry.reason), RecoveryKind.SWITCHOVER
             async with self._starting:
                 if sum(other.recovery.kind is kind for other in self._state.open_records()) >= _SWITCHOVERS_AT_ONCE:
                     raise RecoveryOpen(record.cluster_id, "of another cluster")
@@ -321,7 +321,7 @@ class PlannedWorkRequests:
         except PlanRefused as refusal:
             await self.update(record.cluster_id, lambda work: work.without_drained(entry.endpoint))
             raise WorkRefused(str(refusal)) from None
-        return [f"a switchover replaces {entry.endpoint} with {move.target}: recovery {entry.recovery_id}"]
+        return [f"a switchover replaces {entry.endpoint} with {move.successor}: recovery {entry.recovery_id}"]
 
     async def _change(self, move: Change) -> str:
         """Run a topology change; return why it has failed, empty = it has not."""

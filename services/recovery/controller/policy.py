@@ -204,14 +204,14 @@ class OperatorActions:
         self._policies = policies
         self._consensus = consensus
 
-    async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
+    async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
         """Acknowledge recoveries; return how many were not acknowledged before.
 
         Args:
             which: A cluster may be named by its exact alias.
         """
         resolved = replace(which, cluster_id=self._node_state.cluster_of(which.cluster_id))
-        return await self._consensus.acknowledge(owner, comment, resolved)
+        return await self._consensus.acknowledge(owner, reason, resolved)
 
     def standing(self, cluster: str, instance: InstanceKey | None) -> EffectiveState:
         """Return the effective settings of a cluster (ID or exact alias) or an instance, else global ones."""

@@ -122,15 +122,15 @@ class Requests:
         self._node.require_may_act()
         epoch = self._require_epoch(cluster, expected.epoch)
         planned = await self.plan_on(cluster, kind, terms, expected)
-        if planned.refusal is not None or planned.chosen is None:
+        if planned.refusal is not None or planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
             raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, reasons)
-        if self._known_as(expected.target) not in (None, planned.chosen):
-            reason = f"the plan has changed: {planned.chosen} would be promoted, not {expected.target}"
-            raise PlanRefused(str(planned.failed), PlanRefusal.TARGET_NOT_PROMOTABLE, reason)
+        if self._known_as(expected.successor) not in (None, planned.successor):
+            reason = f"the plan has changed: {planned.successor} would be promoted, not {expected.successor}"
+            raise PlanRefused(str(planned.failed), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
         primary, of = self._primary_of(cluster)
-        terms = replace(terms, target=self._target(primary, terms, expected))
+        terms = replace(terms, successor=self._target(primary, terms, expected))
         recovery = requested_recovery(self._node, of, primary, kind, terms, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch), planned
 
@@ -144,7 +144,7 @@ class Requests:
             await self._refresh(primary),
             kind=kind,
             target=self._target(primary, terms, expected),
-            any_target=terms.choose_target,
+            any_target=terms.choose_successor,
             start_replication=terms.start_replication,
             catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
         )
@@ -153,10 +153,10 @@ class Requests:
 
     def _target(self, primary: Instance, terms: Terms, expected: Precondition) -> InstanceKey | None:
         """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
-        replica = None if expected.target is None else self._state.snapshot.at(expected.target)
-        if terms.target is None and replica is not None and primary.key in replica.sources:
+        replica = None if expected.successor is None else self._state.snapshot.at(expected.successor)
+        if terms.successor is None and replica is not None and primary.key in replica.sources:
             return replica.key
-        return self._known_as(terms.target)
+        return self._known_as(terms.successor)
 
     def epoch_of(self, cluster: str) -> int:
         """Return the epoch of a cluster, given its ID, its alias or a member; 0 = it is unknown or not published."""
@@ -273,7 +273,7 @@ class Requests:
         copy = max(copies, key=lambda record: record.register_time or situation.now, default=None)
         if copy is None:
             return reason
-        acknowledge = f"`primacy acknowledge {copy.recovery.recovery_id} --comment WHY`"
+        acknowledge = f"`primacy acknowledge {copy.recovery.recovery_id} --reason WHY`"
         return "" if copy.acknowledgement else f"{reason}; if it was restored since, {acknowledge} allows the rejoin"
 
     def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
@@ -314,7 +314,7 @@ class Requests:
         if record is not None and not record.recovery.kind.attaches:
             raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
         planned = plan(replace(self._node.situation(failed), kind=finding.recovery))
-        if planned.chosen is None:
+        if planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
         return finding

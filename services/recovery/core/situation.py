@@ -330,10 +330,12 @@ class Situation:
         returned = replica.reading.last_check_valid and replica.key in (self.between or ())
         return unreadable(replica, _WAS_DEAD) if returned else replica
 
-    def plan(self, chosen: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> Plan:
+    def plan(self, successor: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> Plan:
         """Return a plan for this situation, with numbered steps; `details` are further fields of the plan."""
         details = {"candidates": (), **details}
-        return Plan(self.cluster_id, self.failed, chosen, steps=numbered(steps), loss=loss, kind=self.kind, **details)
+        return Plan(
+            self.cluster_id, self.failed, successor, steps=numbered(steps), loss=loss, kind=self.kind, **details
+        )
 
     @property
     def cluster_id(self) -> str:

@@ -147,7 +147,7 @@ _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
 _map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
 _map_with_sets(ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown")
 change_plan_to_proto = mapping(
-    ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("change_id", "state", "error")
+    ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("recovery_id", "state", "error")
 )[0]
 _plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers": ""})[0]
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
@@ -177,7 +177,7 @@ def rehearsal_to_proto(plan: Plan) -> health_pb2.Rehearsal:
     message = plan_to_proto(replace(plan, candidates=(), steps=()))
     message.loss.ClearField("acknowledged")
     return health_pb2.Rehearsal(
-        candidate=message.chosen,
+        successor=message.successor,
         promotable_replicas=sum(candidate.verdict is not CandidateVerdict.REFUSED for candidate in plan.candidates),
         loss=message.loss,
     )
@@ -221,7 +221,7 @@ def change_to_proto(recovery: Recovery) -> pb.TopologyChange:
     assert plan is not None
     latest = (replace(last_attempt(steps, step) or step, number=step.number) for step in plan.steps)
     message = change_plan_to_proto(replace(plan, steps=tuple(latest)))
-    message.change_id = recovery.recovery_id
+    message.recovery_id = recovery.recovery_id
     unsuccessful = message.STATE_UNDONE if has_no_effect(plan.steps, steps) else message.STATE_FAILED
     message.state = _CHANGE_STATES.get(recovery.state, unsuccessful)
     message.error = recovery.error

@@ -46,7 +46,7 @@ def _catch_up(duration: duration_pb2.Duration, field: str) -> timedelta:
 
 def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequest) -> Terms:
     terms = Terms(
-        key_from_request(request.target, "target") if request.target else None,
+        key_from_request(request.successor, "successor") if request.successor else None,
         catch_up_timeout=timeout_from_proto(request),
         reason=words_from_request(request.reason, "reason"),
         skip_hooks=request.skip_hooks,
@@ -54,13 +54,13 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
     if isinstance(request, pb.StartFailoverRequest):
         return terms
     starts = request.start_replication or not request.HasField("start_replication")
-    return replace(terms, choose_target=request.choose_target, start_replication=starts)
+    return replace(terms, choose_successor=request.choose_successor, start_replication=starts)
 
 
 def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartRebuildRequest) -> Precondition:
     epoch = request.expected_epoch if request.HasField("expected_epoch") else None
-    if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.expected_target:
-        return Precondition(epoch, key_from_request(request.expected_target, "expected_target"))
+    if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.expected_successor:
+        return Precondition(epoch, key_from_request(request.expected_successor, "expected_successor"))
     return Precondition(epoch)
 
 
@@ -84,7 +84,7 @@ def _delay(duration: duration_pb2.Duration, field: str) -> timedelta:
     return delay
 
 
-def _comment(text: str, field: str) -> str:
+def _required_reason(text: str, field: str) -> str:
     if not text.strip():
         raise InvalidField(field, "is required")
     return words_from_request(text.strip(), field)
@@ -106,7 +106,6 @@ def _kind(number: Any, field: str) -> RecoveryKind | None:
 
 _PARSERS: Final[Mapping[str, Parser]] = {
     "owner": lambda text, field: words_from_request(text, field) or current_caller().name,
-    "comment": _comment,
     "channel": _channel,
     "timeout": _timeout,
     "catch_up_timeout": _catch_up,
@@ -148,7 +147,7 @@ def attempt_place(attempt: Attempt) -> Place:
 
 
 def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry_pb2.Written, RecoverySelection]:
-    """Return the author and comment of an acknowledgement, and the recoveries that it covers."""
+    """Return the author and reason of an acknowledgement, and the recoveries that it covers."""
     which = request.WhichOneof("which")
 
     def require_which() -> None:
@@ -156,8 +155,9 @@ def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry
             raise InvalidField("which", "is required: a recovery, a cluster, an instance, or all")
 
     required = () if which in (None, "all") else (which,)
-    given, _ = parse_all(fields=lambda: fields_from_request(request, *required), which=require_which).values()
+    fields = partial(requests.fields_from_request, request, *required, **_PARSERS, reason=_required_reason)
+    given, _ = parse_all(fields=fields, which=require_which).values()
     selection = RecoverySelection(
         recovery_id=given.get("recovery_id", ""), cluster_id=request.cluster, failed=given.get("instance")
     )
-    return registry_pb2.Written(owner=given["owner"], reason=given["comment"]), selection
+    return registry_pb2.Written(owner=given["owner"], reason=given["reason"]), selection

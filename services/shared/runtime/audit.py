@@ -250,7 +250,7 @@ def recovery_id_of(method: str, response: Any) -> str:
     if isinstance(response, bytes):
         response = _message_type(method, "output_type").FromString(response)
     recovery, change = getattr(response, "recovery", None), getattr(response, "change", None)
-    return str(getattr(recovery, "recovery_id", "") or getattr(change, "change_id", ""))
+    return str(getattr(recovery, "recovery_id", "") or getattr(change, "recovery_id", ""))
 
 
 def _reason(metadata: Any) -> str:

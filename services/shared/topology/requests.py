@@ -21,7 +21,7 @@ Parser = Callable[[Any, str], object]
 
 MAX_WORDS: Final = 1_000
 SERVER_FIELDS: Final = frozenset(
-    {"instance", "instances", "source", "target", "expected_target", "primary", "acknowledgers"}
+    {"instance", "instances", "source", "successor", "expected_successor", "primary", "acknowledgers"}
 )
 """Names of the fields that contain servers, in requests and in items of the registry."""
 

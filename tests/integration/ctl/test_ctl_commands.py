@@ -238,7 +238,7 @@ async def test_nothing_wrong_exits_with_0() -> None:
 
 @pytest.mark.parametrize(("chosen", "code"), [(R, 0), (None, 1)])
 async def test_plan_without_a_successor_exits_with_1(chosen: str, code: int) -> None:
-    plan = recovery_pb2.Plan(instance=P, chosen=chosen)
+    plan = recovery_pb2.Plan(instance=P, successor=chosen)
     async with one_node(Plan=recovery_pb2.PlanResponse(plan=plan)) as node:
         done = await ask(node, "plan", "p")
 
@@ -334,7 +334,7 @@ async def test_recovery_is_requested_for_the_epoch_at_the_start_or_the_given_one
 
 
 async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan() -> None:
-    plan = recovery_pb2.Plan(instance=P, chosen=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
+    plan = recovery_pb2.Plan(instance=P, successor=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
     switchover = recovery_pb2.StartSwitchoverResponse(plan=plan)
     refused = recovery_pb2.Plan(instance=P, refusal=recovery_pb2.PLAN_REFUSAL_NO_REPLICAS)
     async with one_node(
@@ -346,12 +346,12 @@ async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan()
     assert (shown.code, other.code) == (0, 1)
     assert "promote r:3306" in shown.out
     (first, second) = [request for name, request in node.asked if name.startswith("Start")]
-    assert (first.cluster, first.target, first.reason) == ("shop", R, "kernel")
+    assert (first.cluster, first.successor, first.reason) == ("shop", R, "kernel")
     assert first.validate_only
     assert first.HasField("start_replication")
     assert not first.start_replication
     assert second.catch_up_timeout.seconds == 3
-    assert not second.target
+    assert not second.successor
 
 
 @pytest.mark.parametrize(
@@ -474,7 +474,7 @@ async def test_full_status_lists_each_member_once_by_the_name_that_the_group_use
 @pytest.mark.parametrize("name", ["Failover", "Switchover"])
 async def test_promotion_is_requested_for_the_epoch_and_the_target_that_were_shown(name: str) -> None:
     failed = recovery(recovery_pb2.Recovery.STATE_FAILED)
-    answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"instance": P, "chosen": R}, recovery=failed)
+    answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"instance": P, "successor": R}, recovery=failed)
     ending = [recovery_pb2.WatchRecoveryResponse(recovery=failed)]
     async with one_node(**{f"Start{name}": answer}, WatchRecovery=ending) as node:
         done = await ask(node, name.lower(), "shop")
@@ -482,7 +482,7 @@ async def test_promotion_is_requested_for_the_epoch_and_the_target_that_were_sho
     dry_run, request = (request for method, request in node.asked if method == f"Start{name}")
     assert (done.code, done.out.splitlines()[0]) == (1, "replacing p:3306 (epoch 3) with r:3306")
     assert (dry_run.validate_only, request.validate_only) == (True, False)
-    assert (request.expected_epoch, request.expected_target) == (3, R)
+    assert (request.expected_epoch, request.expected_successor) == (3, R)
 
 
 async def test_failed_rejoin_exits_with_1() -> None:

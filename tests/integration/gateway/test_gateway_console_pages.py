@@ -260,7 +260,7 @@ def _accepting(node: ScriptedNode) -> ScriptedNode:
 
 _REPLICA = "shop-2.prod.example.net:3306"
 _REMEDIES = {
-    "acknowledge --all --comment …": "Acknowledge",
+    "acknowledge --all --reason …": "Acknowledge",
     f"failover shop --to {_REPLICA}": "StartFailover",
     f"recover {_REPLICA}": "StartRecovery",
     f"rejoin {_REPLICA}": "StartRejoin",
@@ -320,7 +320,7 @@ def _succeeding(method: Method) -> Callable[[Any], Any]:
         if "change" in response.DESCRIPTOR.fields_by_name:
             response.change.state = 0 if request.validate_only else recovery_pb2.TopologyChange.STATE_SUCCEEDED
         if "plan" in response.DESCRIPTOR.fields_by_name:
-            response.plan.chosen = "shop-2:3306"
+            response.plan.successor = "shop-2:3306"
         return response
 
     return answer

@@ -135,7 +135,7 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
             for statement in held:
                 session.cursor().execute(statement)
             if kind is RecoveryKind.SWITCHOVER:
-                recovery = replace(recovery, terms=Terms(target=key_of(r1)))
+                recovery = replace(recovery, terms=Terms(successor=key_of(r1)))
             else:
                 p.kill()
                 world.fail()

@@ -135,7 +135,7 @@ async def test_mariadb_switchover_moves_scheduled_events(lab: Lab) -> None:
     await fleet.caught_up()
     node_state = await LabWorld.of(fleet)
     try:
-        switched = await node_state.switch_over(Terms(target=key_of(r1)))
+        switched = await node_state.switch_over(Terms(successor=key_of(r1)))
         assert switched.state is RecoveryState.SUCCEEDED, told(switched)
         assert (await events(r1))["purge"] == ("ENABLED", "root@%")
 
@@ -165,7 +165,7 @@ async def test_moving_scheduled_events_stops_no_replica(lab: Lab, flavor: Flavor
         await r2.execute("SET sql_log_bin = 0", "DROP EVENT app.purge")
     node_state = await LabWorld.of(fleet)
     try:
-        switched = await node_state.switch_over(Terms(target=key_of(r1)))
+        switched = await node_state.switch_over(Terms(successor=key_of(r1)))
         await insert(r1, 1)
 
         for replica in (p, r2):

@@ -83,7 +83,7 @@ async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_l
 
             async def planned() -> bool:  # Recovery hears of the fleet a moment after discovery has read it.
                 plan = await suite.node(1).recovery.Plan(pb.PlanRequest(instance=endpoint(fleet["p"])), timeout=10)
-                return bool(plan.plan.chosen)
+                return bool(plan.plan.successor)
 
             await eventually(planned, within=20, retry_on=grpc.aio.AioRpcError, message=suite.logs)
             await eventually(lambda: a_follower_names_the_leader(suite, fleet["p"]), within=20, message=suite.logs)

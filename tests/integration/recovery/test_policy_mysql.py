@@ -95,7 +95,8 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
             recovery, topology = node.recovery, topology_pb2_grpc.TopologyServiceStub(node.channel(Service.RECOVERY))
             asked: list[Callable[[], Awaitable[Any]]] = [
                 lambda: recovery.StartSwitchover(
-                    pb.StartSwitchoverRequest(cluster=cluster_id, target=endpoint(fleet["r1"]), reason="x"), timeout=10
+                    pb.StartSwitchoverRequest(cluster=cluster_id, successor=endpoint(fleet["r1"]), reason="x"),
+                    timeout=10,
                 ),
                 lambda: recovery.StartFailover(pb.StartFailoverRequest(cluster=cluster_id, reason="x"), timeout=10),
                 lambda: topology.StopReplication(

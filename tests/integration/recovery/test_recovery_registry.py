@@ -141,7 +141,7 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     assert await decide.acknowledge("bob", "me too", RecoverySelection()) == 0
     kept = await eventually(lambda: beside.node_state.records[stop.recovery_id].acknowledgement, within=10)
     assert kept is not None
-    assert (kept.owner, kept.comment) == ("ada", "seen")
+    assert (kept.owner, kept.reason) == ("ada", "seen")
     assert closed_gates() == ["switch"]
     with pytest.raises(RecoveryUnknown):
         await decide.acknowledge("ada", "seen", RecoverySelection(recovery_id=new_id()))

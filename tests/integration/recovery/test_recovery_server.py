@@ -79,7 +79,7 @@ async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
 
 async def test_plan_of_the_wire_has_what_the_planner_says(served: Served) -> None:
     plan = (await served.stub.Plan(pb.PlanRequest(instance=FAILED))).plan
-    assert (plan.cluster_id, plan.chosen, plan.instance) == (CLUSTER, "a:3306", "p:3306")
+    assert (plan.cluster_id, plan.successor, plan.instance) == (CLUSTER, "a:3306", "p:3306")
     assert [each.verdict for each in plan.candidates] == [pb.CANDIDATE_VERDICT_CHOSEN, pb.CANDIDATE_VERDICT_ELIGIBLE]
     assert {step.state for step in plan.steps} == {pb.Step.STATE_PLANNED}
 

@@ -20,7 +20,7 @@ async def start(node: SuiteNode, primary: LabInstance, target: LabInstance) -> p
     """Ask a node for a switchover."""
     cluster = (await node.instances())[primary.endpoint].cluster_id
     endpoint = target.endpoint
-    request = pb.StartSwitchoverRequest(cluster=cluster, target=endpoint, owner="ada", reason="kernel")
+    request = pb.StartSwitchoverRequest(cluster=cluster, successor=endpoint, owner="ada", reason="kernel")
     return (await node.recovery.StartSwitchover(request, timeout=30)).recovery
 
 
@@ -61,7 +61,7 @@ async def test_switchover_is_carried_out_by_whoever_leads_and_survives_the_death
             assert parse_error(refused.value).reason == "TOO_LATE_TO_CANCEL"
             with pytest.raises(grpc.aio.AioRpcError) as refused:
                 await start(leader, fleet["r1"], fleet["r1"])
-            assert parse_error(refused.value).metadata["refusal"] == "TARGET_NOT_DIRECT_REPLICA"
+            assert parse_error(refused.value).metadata["refusal"] == "SUCCESSOR_NOT_DIRECT_REPLICA"
 
             await suite.settled(fleet, primary=fleet["r1"])
             leader = await suite.leader()

@@ -62,7 +62,7 @@ async def test_replicas_move_by_gtid_and_only_where_they_may(lab: Lab) -> None:
     async with changing(fleet) as node_state:
         assert done(await node_state.change(ChangeKind.RELOCATE, r2, r1))
         assert await source_of(r2) == r1.port
-        assert refused(await node_state.plan(ChangeKind.RELOCATE, r1, r2)) is ChangeRefusal.TARGET_IS_DESCENDANT
+        assert refused(await node_state.plan(ChangeKind.RELOCATE, r1, r2)) is ChangeRefusal.SOURCE_IS_DESCENDANT
         assert refused(await node_state.plan(ChangeKind.RELOCATE, r2, r1)) is ChangeRefusal.NOTHING_TO_DO
         assert refused(await node_state.plan(ChangeKind.MOVE_UP, r1)) is ChangeRefusal.NO_SOURCE_ABOVE
         assert done(await node_state.change(ChangeKind.TAKE_SIBLINGS, r1))

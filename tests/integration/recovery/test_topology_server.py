@@ -69,19 +69,19 @@ async def test_plan_is_answered_by_every_node_and_is_what_is_carried_out(served:
     node, lead = served.node, served.node.node_state.leadership
     node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
     plan = (await served.stub.Relocate(relocation(validate_only=True))).change
-    assert (plan.change_id, plan.state, node.executor.commands) == (
+    assert (plan.recovery_id, plan.state, node.executor.commands) == (
         "",
         recovery_pb2.TopologyChange.STATE_UNSPECIFIED,
         [],
     )
     node.node_state.leadership = lead
     done = (await served.stub.Relocate(relocation(request_id=REQUEST))).change
-    assert (done.change_id, done.state) == (REQUEST, recovery_pb2.TopologyChange.STATE_SUCCEEDED)
+    assert (done.recovery_id, done.state) == (REQUEST, recovery_pb2.TopologyChange.STATE_SUCCEEDED)
     assert [list(each.statements) for each in done.steps] == [list(each.statements) for each in plan.steps]
     assert (done.owner, done.reason) == ("ada", "a test")
     assert node.fleet.servers[key("a")].sources == (key("b"),)
     again = (await served.stub.Relocate(relocation(request_id=REQUEST))).change
-    assert again.change_id == REQUEST
+    assert again.recovery_id == REQUEST
     assert len(node.executor.commands) == 1
     assert node.app.archive.recovery(REQUEST).started_by == "ada"
 

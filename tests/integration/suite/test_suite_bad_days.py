@@ -161,7 +161,7 @@ async def two_clusters_fail_at_once(suite: Suite, fleet: Fleet) -> None:
     a, b, c, d = (fleet[name] for name in ("a", "b", "c", "d"))
     await knows(suite, fleet, a, c)
     leader = await suite.leader()
-    seen = policy_pb2.AcknowledgeRequest(owner="ada", comment="seen", all=True)
+    seen = policy_pb2.AcknowledgeRequest(owner="ada", reason="seen", all=True)
     await leader.recovery.Acknowledge(seen, timeout=10)
     a.kill()
     c.kill()

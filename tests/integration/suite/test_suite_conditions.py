@@ -54,9 +54,7 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
             node, {"primary-rewound", "durability-reduced", "server-down", "no-evidence"}, within=90
         )
         await forget(node, DEAD_SEED)
-        done = await primacy(
-            "acknowledge", "--rewind", fleet["p"].endpoint, "--comment=same", "--nodes", str(node.node)
-        )
+        done = await primacy("acknowledge", "--rewind", fleet["p"].endpoint, "--reason=same", "--nodes", str(node.node))
         assert done.code == 0, done
         await assert_conditions(node, {"durability-reduced"})
         await suite.set_policy(durability=Durability.ASYNC)

@@ -174,14 +174,14 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     node.start()
     again = await finds(node, primary, pb.FINDING_KIND_TRANSACTIONS_LOST, within=60)
     assert again.gtid_set == lost.gtid_set
-    note = policy_pb2.AcknowledgeRequest(instance=endpoint(primary), owner="test", comment="written again")
+    note = policy_pb2.AcknowledgeRequest(instance=endpoint(primary), owner="test", reason="written again")
     await node.recovery.Acknowledge(note, timeout=10)
 
     await finds(node, primary, pb.FINDING_KIND_ERRANT_TRANSACTIONS)
     assert pb.FINDING_KIND_TRANSACTIONS_LOST not in {each.kind for each in await node.findings()}
 
     (other,) = (each for each in fleet.replicas if each is not successor)
-    request = recovery_pb2.StartSwitchoverRequest(cluster=other.endpoint, target=endpoint(other), owner="test")
+    request = recovery_pb2.StartSwitchoverRequest(cluster=other.endpoint, successor=endpoint(other), owner="test")
     await node.recovery.StartSwitchover(request, timeout=10)  # The former primary that stands apart is no second one.
 
     async def has_ended() -> bool:

@@ -23,9 +23,9 @@ _DURATION: Final = {"seconds": -1}
 _TIME: Final = {"seconds": 2**40}
 _MEMBER: Final = {"member_id": 2**63, "raft_endpoint": "node4", "api_endpoint": "node4", "preference": 101}
 INVALID: Final[dict[str, Any]] = {
-    **dict.fromkeys(("instance", "source", "target", "expected_target"), "db1:port"),
+    **dict.fromkeys(("instance", "source", "successor", "expected_successor"), "db1:port"),
     **dict.fromkeys(("request_id", "recovery_id", "cluster_id"), "no UUID"),
-    **dict.fromkeys(("owner", "reason", "comment", "channel", "domain"), "two\nlines"),
+    **dict.fromkeys(("owner", "reason", "channel", "domain"), "two\nlines"),
     **dict.fromkeys(("timeout", "catch_up_timeout", "delay", "hold", "expire_after"), _DURATION),
     **dict.fromkeys(("at_time", "begin_time", "end_time", "since_time", "until_time"), _TIME),
     **dict.fromkeys(("member", "new_member"), _MEMBER),

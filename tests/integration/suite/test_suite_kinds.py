@@ -217,7 +217,7 @@ async def co_primary_that_was_read_only_is_dead(suite: Suite, fleet: Fleet) -> N
     await seen(suite, lambda known: known[p.endpoint].read_only and known[x.endpoint].co_primary)
     before = (await node.primaries())[x.endpoint].epoch
     everything = policy_pb2.AcknowledgeRequest(
-        all=True, owner="me", comment="so that only the facts keep a recovery back"
+        all=True, owner="me", reason="so that only the facts keep a recovery back"
     )
     await node.recovery.Acknowledge(everything, timeout=5)
     p.kill()
@@ -311,7 +311,7 @@ async def former_primary_with_nothing_of_its_own_rejoins(suite: Suite, fleet: Fl
     await insert(first, 3)
     await eventually(partial(has, second, 1, 3), within=20)
     await suite.node(1).recovery.Acknowledge(
-        policy_pb2.AcknowledgeRequest(owner="ada", comment="seen", all=True), timeout=10
+        policy_pb2.AcknowledgeRequest(owner="ada", reason="seen", all=True), timeout=10
     )
     await seen(suite, lambda known: reads_from(known, second) == [first.endpoint])
     first.kill()

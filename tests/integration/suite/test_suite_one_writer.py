@@ -62,7 +62,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
         assert "several-writable" not in advice, "it would stop all writes"
         assert advice["left-over-channel"] == ["STOP REPLICA FOR CHANNEL ''", "RESET REPLICA ALL FOR CHANNEL ''"]
 
-        request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, target=endpoint(r2))
+        request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, successor=endpoint(r2))
         await node.recovery.StartSwitchover(request, timeout=20)
         handed_over = await ended(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, r1)
         assert handed_over.state == recovery_pb2.Recovery.STATE_SUCCEEDED, handed_over
@@ -91,7 +91,7 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
-        request = recovery_pb2.StartSwitchoverRequest(cluster=await cluster_of(node, p), target=endpoint(r1))
+        request = recovery_pb2.StartSwitchoverRequest(cluster=await cluster_of(node, p), successor=endpoint(r1))
         await node.recovery.StartSwitchover(request, timeout=20)
         await ended(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, p)
         assert await source_of(p) == r1.endpoint

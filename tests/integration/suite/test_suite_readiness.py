@@ -102,7 +102,7 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
 
             await eventually(is_healthy, within=60)
             plan = (await node.recovery.Plan(recovery_pb2.PlanRequest(instance=cluster.primary), timeout=10)).plan
-            assert (cluster.rehearsal.candidate, cluster.rehearsal.loss.state) == (plan.chosen, plan.loss.state)
+            assert (cluster.rehearsal.successor, cluster.rehearsal.loss.state) == (plan.successor, plan.loss.state)
 
             await suite.set_policy(loss_rule=LossRule.LOSSLESS)
             await expect_readiness(suite, "failover-refused")

@@ -67,7 +67,7 @@ async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replace
         await operator.run("rebuild {b}", code=1)
         await operator.run("read-only {a} off", code=1)
 
-        await operator.run("acknowledge --all --comment seen")
+        await operator.run("acknowledge --all --reason seen")
 
         async def is_promoted() -> bool:
             return b.endpoint in await suite.node(1).primaries()

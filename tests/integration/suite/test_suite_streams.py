@@ -214,7 +214,7 @@ async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> Non
             ]
             assert progress[-1] == (await _call(node, "GetRecovery", recovery_id=recovery_id)).recovery
             await compare_after()
-            await compare_after("acknowledge --all --comment test", f"forget {primary}")
+            await compare_after("acknowledge --all --reason test", f"forget {primary}")
 
 
 async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab, tmp_path: Path) -> None:

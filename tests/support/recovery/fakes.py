@@ -255,9 +255,9 @@ class FakeConsent:
     def __init__(self) -> None:
         self.acknowledged: list[tuple[str, str, RecoverySelection]] = []
 
-    async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
+    async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
         """Note who took note."""
-        self.acknowledged.append((owner, comment, which))
+        self.acknowledged.append((owner, reason, which))
         return 1
 
 

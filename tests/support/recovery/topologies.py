@@ -183,7 +183,7 @@ def hosts(made: Plan, kind: StepKind) -> list[str]:
     """Return where a plan has steps of a kind, in order, as `replica>source` if told whom to follow."""
     steps = [step for step in made.steps if step.kind is kind and step.instance is not None]
     return [
-        f"{s.instance.host}>{s.source.host}" if s.source and s.source != made.chosen else s.instance.host
+        f"{s.instance.host}>{s.source.host}" if s.source and s.source != made.successor else s.instance.host
         for s in steps
         if s.instance
     ]

@@ -89,7 +89,7 @@ CANDIDATES = [
 ]
 PLAN = recovery_pb2.Plan(
     instance=at("p"),
-    chosen=at("r1"),
+    successor=at("r1"),
     candidates=CANDIDATES,
     steps=[
         recovery_pb2.Step(number=1, kind=recovery_pb2.STEP_KIND_CHOOSE),
@@ -119,7 +119,7 @@ RECOVERY = recovery_pb2.Recovery(
         recovery_pb2.PassedGate(name="lease", description="node1 leads", open=True),
         recovery_pb2.PassedGate(name="switch", description="passed by on request: off", open=False),
     ],
-    acknowledgement=policy_pb2.Acknowledgement(owner="ada", comment="seen", acknowledge_time=ago(0)),
+    acknowledgement=policy_pb2.Acknowledgement(owner="ada", reason="seen", acknowledge_time=ago(0)),
     steps=[
         recovery_pb2.Step(
             number=3,

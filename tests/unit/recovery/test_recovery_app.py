@@ -271,7 +271,7 @@ async def test_plan_reads_anew_and_changes_nothing_on_any_node() -> None:
     node.node_state.leadership = ConsensusLeader()
     node.fleet.servers[key("b")] = replica("b", 120)
     plan = await node.app.requests.plan(P)
-    assert plan.chosen == key("b")
+    assert plan.successor == key("b")
     assert [each.verdict for each in plan.candidates] == [CandidateVerdict.CHOSEN, CandidateVerdict.ELIGIBLE]
     assert node.executor.commands == []
     with pytest.raises(InstanceUnknown):

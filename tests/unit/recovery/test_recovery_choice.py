@@ -53,7 +53,7 @@ EQUALS = [
 @pytest.mark.parametrize(("a", "b", "chosen"), EQUALS)
 def test_who_comes_first_of_those_that_received_as_much(a: dict[str, Any], b: dict[str, Any], chosen: str) -> None:
     for pair in itertools.permutations((replica("a", **a), replica("b", **b))):
-        assert planned(primary(), *pair).chosen == key(chosen)
+        assert planned(primary(), *pair).successor == key(chosen)
 
 
 def filtered(*databases: str) -> ChannelSettings:
@@ -63,12 +63,12 @@ def filtered(*databases: str) -> ChannelSettings:
 def test_replica_that_leaves_out_what_others_have_is_not_promoted() -> None:
     partial = replica("a", 110, settings=filtered("shop"), promotion_rule=PREFER)
     made = planned(primary(), partial, replica("b", 100, settings=filtered()))
-    assert (made.chosen, made.interim) == (key("b"), None)
+    assert (made.successor, made.interim) == (key("b"), None)
     assert "its replication filters exclude some changes" in entry(made, "a").reason
-    assert planned(primary(), partial, replica("b", 100, settings=filtered("shop"))).chosen == key("a")
-    assert planned(primary(), partial, replica("b", 100)).chosen == key("a"), "nobody is known to have more"
+    assert planned(primary(), partial, replica("b", 100, settings=filtered("shop"))).successor == key("a")
+    assert planned(primary(), partial, replica("b", 100)).successor == key("a"), "nobody is known to have more"
     banned = replica("b", 100, settings=filtered(), promotion_rule=MUST_NOT)
-    assert planned(primary(), partial, banned).chosen == key("a"), "better than nobody"
+    assert planned(primary(), partial, banned).successor == key("a"), "better than nobody"
 
 
 def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_may_be_lost() -> None:
@@ -78,9 +78,9 @@ def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_ma
         replica("d", 110, executed=20, sql_delay=HOUR, semi_sync=ACKER),
     )
     made = planned(*servers)
-    assert (made.chosen, made.loss.state, made.loss.transaction_count) == (key("a"), LossState.BOUNDED, 10)
+    assert (made.successor, made.loss.state, made.loss.transaction_count) == (key("a"), LossState.BOUNDED, 10)
     made = planned(*servers, policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
-    assert (made.chosen, made.loss.state) == (key("d"), LossState.PROVEN_NONE)
+    assert (made.successor, made.loss.state) == (key("d"), LossState.PROVEN_NONE)
 
 
 # A veto forbids one replica, not the promotion of another one.
@@ -119,14 +119,14 @@ def test_veto_of_the_best_leaves_the_next(
     servers: dict[str, dict[str, Any]], policy: PlanningPolicy, chosen: str, interim: str
 ) -> None:
     made = planned(primary(), *(replica(name, **facts) for name, facts in servers.items()), policy=policy)
-    assert (made.chosen, made.interim) == (key(chosen), key(interim) if interim else None)
+    assert (made.successor, made.interim) == (key(chosen), key(interim) if interim else None)
     assert made.refusal is None
     assert all((each.refusal is None) is (each.verdict is not CandidateVerdict.REFUSED) for each in made.candidates)
 
 
 def test_veto_of_everybody_is_told() -> None:
     made = planned(primary(), replica("a", **WEST), replica("b", **WEST), policy=NO_OTHER_CENTER)
-    assert (made.chosen, made.refusal, made.steps) == (None, PlanRefusal.VETO, ())
+    assert (made.successor, made.refusal, made.steps) == (None, PlanRefusal.VETO, ())
     assert {each.refusal for each in made.candidates} == {Refusal.OTHER_DATA_CENTER}
 
 
@@ -135,7 +135,7 @@ def test_veto_of_everybody_is_told() -> None:
 
 def test_replica_that_is_never_promoted_feeds_the_successor() -> None:
     made = planned(primary(), replica("a", 110, promotion_rule=MUST_NOT), replica("b", 100), replica("c", 90))
-    assert (made.chosen, made.interim, made.lost_replicas) == (key("b"), key("a"), ())
+    assert (made.successor, made.interim, made.lost_replicas) == (key("b"), key("a"), ())
     assert hosts(made, StepKind.DRAIN) == ["a"]
     assert hosts(made, StepKind.CATCH_UP) == ["b>a"]
     assert hosts(made, StepKind.REPOINT) == ["a", "c"]
@@ -157,24 +157,24 @@ NOT_FED_FROM = [
 def test_replica_that_does_not_feed_is_lost(facts: dict[str, Any], policy: dict[str, Any]) -> None:
     ahead = replica("a", 110, promotion_rule=MUST_NOT, **facts)
     made = planned(primary(), ahead, replica("b", 100), replica("c", 90), policy=PlanningPolicy(**policy))
-    assert (made.chosen, made.interim, names(made.lost_replicas)) == (key("b"), None, ["a"])
+    assert (made.successor, made.interim, names(made.lost_replicas)) == (key("b"), None, ["a"])
     assert made.loss.gtid_set == f"{gtids(110).partition(':')[0]}:101-110"
 
 
 @pytest.mark.parametrize("facts", [{"version": "9.7.0"}, {"data_center": "west"}, {"promotion_rule": MUST_NOT}])
 def test_donor_need_not_be_a_candidate(facts: dict[str, Any]) -> None:
     made = planned(primary(), replica("a", 110, **facts), replica("b", 100), policy=NO_OTHER_CENTER)
-    assert (made.chosen, made.interim, made.lost_replicas, made.loss.gtid_set) == (key("b"), key("a"), (), "")
+    assert (made.successor, made.interim, made.lost_replicas, made.loss.gtid_set) == (key("b"), key("a"), (), "")
 
 
 def test_preferred_replica_is_not_promoted_if_no_other_could_follow_it() -> None:
-    assert planned(primary(), replica("a", version="9.7.0", promotion_rule=PREFER), replica("b")).chosen == key("b")
+    assert planned(primary(), replica("a", version="9.7.0", promotion_rule=PREFER), replica("b")).successor == key("b")
 
 
 def test_fresh_clone_is_not_promoted_beside_a_relay_log_that_cannot_be_applied_soon() -> None:
     clone = replica("a", purged_gtid_set=gtids(100))
     made = planned(primary(), clone, replica("b", executed=80, lag=HOUR))
-    assert (made.chosen, made.lost_replicas) == (key("b"), ())
+    assert (made.successor, made.lost_replicas) == (key("b"), ())
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_relay_log_that_a_fresh_clone_cannot_replace_is_never_deleted(
     facts: dict[str, Any], drained: list[str], lost: list[str]
 ) -> None:
     made = planned(primary(), replica("a", purged_gtid_set=gtids(100)), replica("b", executed=80, **facts))
-    assert (made.chosen, hosts(made, StepKind.DRAIN), names(made.lost_replicas)) == (key("a"), drained, lost)
+    assert (made.successor, hosts(made, StepKind.DRAIN), names(made.lost_replicas)) == (key("a"), drained, lost)
     assert hosts(made, StepKind.REPOINT) == drained[1:]
     assert not lost or "which are only in its relay log" in entry(made, "b").reason
 
@@ -202,7 +202,7 @@ def test_candidate_applies_its_relay_log_before_it_fetches_from_a_fresh_clone() 
 
 def test_successor_that_received_everything_fetches_nothing() -> None:
     made = planned(primary(), replica("a"), replica("b", data_center="west", promotion_rule=PREFER))
-    assert (made.chosen, made.interim) == (key("b"), None)
+    assert (made.successor, made.interim) == (key("b"), None)
     assert hosts(made, StepKind.DRAIN) == ["b"]
     assert hosts(made, StepKind.REPOINT) == ["a"]
 
@@ -211,7 +211,7 @@ def test_replica_that_can_follow_the_successor_only_is_kept() -> None:
     made = planned(
         primary(), replica("a", purged_gtid_set=gtids(80)), replica("b", 90, promotion_rule=PREFER), replica("c", 70)
     )
-    assert (made.chosen, made.interim, made.lost_replicas) == (key("b"), key("a"), ())
+    assert (made.successor, made.interim, made.lost_replicas) == (key("b"), key("a"), ())
     assert P not in made.followers
 
 

@@ -119,7 +119,7 @@ def test_timeouts_are_refused_out_of_range() -> None:
 
 def test_empty_snapshot_plans_nothing() -> None:
     plan = plan_failover(Situation(TopologySnapshot(), P, NOW))
-    assert (plan.chosen, plan.steps, plan.candidates) == (None, (), ())
+    assert (plan.successor, plan.steps, plan.candidates) == (None, (), ())
 
 
 def test_long_gtid_sets_do_not_fill_an_entry_of_the_journal() -> None:

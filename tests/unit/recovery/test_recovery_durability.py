@@ -144,13 +144,13 @@ def test_silent_primary_is_replaced_only_with_every_acknowledgement(
     other: Instance, listed: str, is_proven: bool
 ) -> None:
     plan = planned(primary(reading=UNREADABLE, semi_sync=WAITS), live("a"), other, policy=in_force(*listed))
-    assert (plan.chosen is not None, plan.loss.state is LossState.PROVEN_NONE) == (is_proven, is_proven)
+    assert (plan.successor is not None, plan.loss.state is LossState.PROVEN_NONE) == (is_proven, is_proven)
 
 
 @pytest.mark.parametrize(("uptime", "is_promoted"), [(2 * MINUTE, True), (MINUTE / 2, False)])
 def test_waiting_commits_in_the_position_of_mariadb_are_no_loss(uptime: timedelta, is_promoted: bool) -> None:
     survivor = mariadb_replica("a", 99, semi_sync=ON, uptime=uptime)
-    assert bool(planned(mariadb_primary(semi_sync=WAITS), survivor, policy=in_force("a")).chosen) is is_promoted
+    assert bool(planned(mariadb_primary(semi_sync=WAITS), survivor, policy=in_force("a")).successor) is is_promoted
 
 
 @pytest.mark.parametrize("all_back", [True, False])
@@ -194,7 +194,7 @@ def test_durability_that_a_cluster_cannot_have_changes_no_recovery(kind: Recover
         planned(server, live("a", site), live("b", site), kind=kind, policy=policy, any_target=True)
         for policy in (PlanningPolicy(durability=CROSS_SITE), PlanningPolicy())
     )
-    assert strict.chosen
+    assert strict.successor
     assert strict.steps == ordinary.steps
 
 
@@ -241,7 +241,7 @@ def test_strict_failover_gives_up_only_what_was_never_acknowledged(last_seen: in
     delayed = live(
         "d", semi_sync=OFF, received=110, executed=20, sql_delay=MINUTE, promotion_rule=PromotionRule.MUST_NOT
     )
-    assert planned(failed, live("a"), delayed, policy=in_force("a")).chosen == chosen
+    assert planned(failed, live("a"), delayed, policy=in_force("a")).successor == chosen
 
 
 def wait_counts(plan: Plan) -> list[int]:
@@ -293,7 +293,7 @@ def test_interrupted_fence_voids_the_proof_until_the_next_reading(
 ) -> None:
     server = primary(semi_sync=WAITS)
     fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
-    assert bool(planned(server, live("a"), policy=replace(in_force("a"), fences=(fence,))).chosen) is is_proven
+    assert bool(planned(server, live("a"), policy=replace(in_force("a"), fences=(fence,))).successor) is is_proven
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def plan(*instances: Instance) -> Plan:
 
 def test_replicas_follow_a_secondary_before_the_primary_then_by_endpoint() -> None:
     made = plan(dead(), member("a", role=GroupMemberRole.PRIMARY), member("k"), member("h"), below("r"), below("s", 90))
-    assert (made.chosen, hosts(made, StepKind.REPOINT)) == (key("h"), ["r", "s"])
+    assert (made.successor, hosts(made, StepKind.REPOINT)) == (key("h"), ["r", "s"])
     assert made.steps[-1].kind is StepKind.VERIFY
     assert made.lost_replicas == ()
 
@@ -81,18 +81,18 @@ def test_replicas_follow_a_secondary_before_the_primary_then_by_endpoint() -> No
 def test_member_that_takes_no_part_takes_no_replicas(facts: dict[str, Any], refusal: Refusal) -> None:
     made = plan(dead(), member("h", **facts), member("k", role=GroupMemberRole.PRIMARY), below("r"))
     assert entry(made, "h").refusal is refusal
-    assert made.chosen == key("k")
+    assert made.successor == key("k")
 
 
 def test_what_one_member_cannot_take_the_next_one_does() -> None:
     made = plan(dead(), member("h", last=90), member("k"), below("r", 90), below("s", 100))
     assert hosts(made, StepKind.REPOINT) == ["r", "s>k"]
-    assert made.chosen == key("h")
+    assert made.successor == key("h")
 
 
 def test_replica_that_does_not_answer_is_lost_and_keeps_nobody() -> None:
     made = plan(dead(), member("h"), below("r"), below("s", reading=UNREADABLE))
-    assert (made.chosen, names(made.lost_replicas)) == (key("h"), ["s"])
+    assert (made.successor, names(made.lost_replicas)) == (key("h"), ["s"])
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_what_cannot_be_done_is_refused_with_the_reason(
     instances: list[Instance], refusal: PlanRefusal, reason: str
 ) -> None:
     made = plan(*instances)
-    assert (made.chosen, made.refusal) == (None, refusal)
+    assert (made.successor, made.refusal) == (None, refusal)
     assert reason in made.refusal_reason
 
 

@@ -51,7 +51,7 @@ def plan(*instances: Instance) -> Plan:
 
 def test_replicas_go_below_a_sibling_of_the_same_data_centre() -> None:
     made = plan(top(), dead(), below("r"), below("s", 90), live("x"), live("y", **WEST))
-    assert made.chosen == key("x")
+    assert made.successor == key("x")
     assert hosts(made, StepKind.REPOINT) == ["r", "s"]
     assert made.lost_replicas == ()
     assert [step.kind for step in made.steps][-1] is StepKind.VERIFY
@@ -71,14 +71,14 @@ SIBLINGS = [
 @pytest.mark.parametrize(("siblings", "chosen"), SIBLINGS)
 def test_order_of_siblings(siblings: list[Instance], chosen: str) -> None:
     for order in (siblings, siblings[::-1]):
-        assert plan(top(), dead(), below("r"), *order).chosen == key(chosen)
+        assert plan(top(), dead(), below("r"), *order).successor == key(chosen)
 
 
 def test_sibling_in_another_data_centre_comes_after_regrouping() -> None:
     made = plan(top(), dead(), below("r"), live("x", **WEST))
-    assert made.chosen == key("x")
+    assert made.successor == key("x")
     made = plan(top(), dead(), below("r"), below("s", 90), live("x", **WEST))
-    assert made.chosen == key("x")
+    assert made.successor == key("x")
     assert hosts(made, StepKind.REPOINT) == ["r", "s>r"]
 
 
@@ -106,14 +106,14 @@ def test_sibling_that_cannot_take_them_leaves_the_source_of_the_dead_one(
         top(), dead(settings=unfiltered), below("r"), below("s", 90), live("x", **{"settings": unfiltered, **facts})
     )
     assert entry(made, "x").refusal is refusal
-    assert made.chosen == key("r"), "the best of them is regrouped, and goes below the source"
+    assert made.successor == key("r"), "the best of them is regrouped, and goes below the source"
     assert hosts(made, StepKind.REPOINT) == ["r>p", "s"]
 
 
 def test_single_replica_goes_below_the_source() -> None:
     made = plan(top(), dead(), below("r"))
     assert hosts(made, StepKind.REPOINT) == ["r"]
-    assert made.chosen == P, "its new source"
+    assert made.successor == P, "its new source"
 
 
 def test_nearest_healthy_server_above_takes_them() -> None:
@@ -121,27 +121,27 @@ def test_nearest_healthy_server_above_takes_them() -> None:
     middle = replica("n", source=key("m"), reading=UNREADABLE)
     low = replace(dead(), channels=(replace(dead().channels[0], source=key("n")),))
     made = plan(top(), upper, middle, low, below("r"))
-    assert (made.chosen, hosts(made, StepKind.REPOINT)) == (key("m"), ["r"])
+    assert (made.successor, hosts(made, StepKind.REPOINT)) == (key("m"), ["r"])
 
 
 def test_nobody_above_and_beside_is_refused() -> None:
     made = plan(primary(), dead(), below("r"), below("s", 90))
-    assert (made.chosen, made.refusal) == (None, PlanRefusal.NOWHERE_TO_RELOCATE)
+    assert (made.successor, made.refusal) == (None, PlanRefusal.NOWHERE_TO_RELOCATE)
     unmovable = plan(top(), dead(), below("r", gtid_positioning=False))
-    assert (unmovable.chosen, unmovable.refusal) == (None, PlanRefusal.NOWHERE_TO_RELOCATE)
+    assert (unmovable.successor, unmovable.refusal) == (None, PlanRefusal.NOWHERE_TO_RELOCATE)
     assert plan(top(), dead(), below("r", reading=UNREADABLE)).refusal is PlanRefusal.NO_REPLICAS
 
 
 def test_unreachable_replica_stays_and_keeps_nobody() -> None:
     made = plan(top(), dead(), below("r"), below("s", reading=UNREADABLE), live("x"))
-    assert made.chosen == key("x")
+    assert made.successor == key("x")
     assert names(made.lost_replicas) == ["s"]
     assert "does not respond" in entry(made, "s").reason
 
 
 def test_replica_that_cannot_follow_the_sibling_goes_to_the_source() -> None:
     made = plan(top(version="8.0.40"), dead(), below("r"), below("s", version="8.0.40"), live("x"))
-    assert (made.chosen, hosts(made, StepKind.REPOINT)) == (P, ["r>x", "s"])
+    assert (made.successor, hosts(made, StepKind.REPOINT)) == (P, ["r>x", "s"])
     assert made.lost_replicas == ()
 
 
@@ -153,6 +153,6 @@ def test_replica_without_gtid_cannot_be_moved() -> None:
 
 def test_sibling_that_lags_behind_a_replica_still_takes_it() -> None:
     made = plan(top(executed_gtid_set=gtids(120)), dead(), below("r", 110), live("x", 105))
-    assert made.chosen == key("x"), "x receives from p what r has"
+    assert made.successor == key("x"), "x receives from p what r has"
     delayed = live("x", 105, sql_delay=timedelta(hours=1))
-    assert plan(top(executed_gtid_set=gtids(120)), dead(), below("r", 110), delayed).chosen != key("x")
+    assert plan(top(executed_gtid_set=gtids(120)), dead(), below("r", 110), delayed).successor != key("x")

@@ -17,7 +17,7 @@ from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P,
 
 def begin(fleet: FakeFleet, kind: RecoveryKind, commands: int) -> Journal:
     """Let a leader begin a recovery, and die after so many commands."""
-    terms = Terms(target=key("a")) if kind is RecoveryKind.SWITCHOVER else None
+    terms = Terms(successor=key("a")) if kind is RecoveryKind.SWITCHOVER else None
     recovery = Recovery("r-1", kind, CLUSTER, P, failed_server_uuid=uuid(1), start_time=NOW, fencing_token=7)
     machine = RecoveryMachine(replace(recovery, terms=terms))
     journal = Journal(machine.recovery)

@@ -136,7 +136,7 @@ def test_takeover_that_promotes_another_one_says_so() -> None:
     fleet = FakeFleet(primary(), replica("a", 110), replica("b", 90))
     fleet.dead.add(P)
     fleet.refuse_repoint.add(key("b"))
-    terms = Terms(target=key("b"))
+    terms = Terms(successor=key("b"))
     machine = RecoveryMachine(replace(recovery(RecoveryKind.FORCED_TAKEOVER), terms=terms))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet)
     assert fleet.writable() == ["a"]

@@ -61,7 +61,7 @@ def test_policy_and_kind_steer_the_plan(
 ) -> None:
     assert offline.main(["--failed", "p:3306", *arguments, str(written(tmp_path, policy=policy))]) == code
     told = json.loads(capsys.readouterr().out)
-    assert told["chosen"] == (f"{chosen}:3306" if chosen else "")
+    assert told["successor"] == (f"{chosen}:3306" if chosen else "")
     assert told["refusal"] == (refusal or "PLAN_REFUSAL_UNSPECIFIED")
 
 
@@ -73,7 +73,7 @@ def test_rule_is_read_and_validity_need_not_be_written(tmp_path: Path, capsys: p
     file.write_text(json.dumps(content))
     assert offline.main(["--failed", "p", str(file)]) == 0
     told = json.loads(capsys.readouterr().out)
-    assert told["chosen"] == "c:3306"
+    assert told["successor"] == "c:3306"
 
 
 def broken(tmp_path: Path, old: str, new: str) -> Path:
@@ -138,7 +138,7 @@ async def test_command_line(tmp_path: Path, arguments: list[str], code: int, sai
     assert bool(done.out) is (code == 0)
     assert said in done.out
     if "json" in arguments:
-        assert json.loads(done.out)["chosen"] == "a:3306"
+        assert json.loads(done.out)["successor"] == "a:3306"
 
 
 def told_of(tmp_path: Path, capsys: pytest.CaptureFixture[str], content: dict[str, Any], failed: str = "p") -> Any:
@@ -195,7 +195,7 @@ def test_what_goes_without_saying_need_not_be_written(
     followers: list[str],
 ) -> None:
     told = told_of(tmp_path, capsys, {"instances": [{"endpoint": "p"}, *replicas]})
-    assert told["chosen"] == f"{chosen}:3306"
+    assert told["successor"] == f"{chosen}:3306"
     assert [s["instance"].removesuffix(":3306") for s in told["steps"] if s["kind"] == "STEP_KIND_REPOINT"] == followers
 
 
@@ -203,7 +203,7 @@ def test_switchover_of_a_sparse_file(tmp_path: Path, capsys: pytest.CaptureFixtu
     file = tmp_path / "topology.json"
     file.write_text(json.dumps({"instances": [{"endpoint": "p"}, sparse("a", 90), sparse("b", 90)]}))
     assert offline.main(["--failed", "p", "--kind", "switchover", "--target", "b", str(file)]) == 0
-    assert json.loads(capsys.readouterr().out)["chosen"] == "b:3306"
+    assert json.loads(capsys.readouterr().out)["successor"] == "b:3306"
 
 
 EXAMPLES = Path(__file__).parents[2] / "testdata" / "snapshots"
@@ -217,7 +217,7 @@ def test_examples_for_analysis_have_a_plan(
     capsys: pytest.CaptureFixture[str], example: str, failed: str, chosen: str
 ) -> None:
     assert offline.main(["--failed", failed, str(EXAMPLES / f"{example}.json")]) == 0
-    assert json.loads(capsys.readouterr().out)["chosen"] == f"{chosen}:3306"
+    assert json.loads(capsys.readouterr().out)["successor"] == f"{chosen}:3306"
 
 
 def test_policy_may_have_the_names_of_orchestrator(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -32,7 +32,7 @@ WHICH = [
 @pytest.mark.parametrize(("which", "meant"), WHICH)
 async def test_acknowledgement_reaches_the_group(which: dict[str, Any], meant: RecoverySelection) -> None:
     node = Node(dead_primary())
-    request = pb.AcknowledgeRequest(owner="ada", comment=" seen ", **which)
+    request = pb.AcknowledgeRequest(owner="ada", reason=" seen ", **which)
     answer = await RecoveryServicer(node.app).Acknowledge(request, None)
     assert answer.count == 1
     assert node.consensus.acknowledged == [("ada", "seen", meant)]
@@ -41,9 +41,9 @@ async def test_acknowledgement_reaches_the_group(which: dict[str, Any], meant: R
 @pytest.mark.parametrize(
     ("request_", "field"),
     [
-        pytest.param(pb.AcknowledgeRequest(owner="ada", comment=" ", all=True), "comment", id="no comment"),
-        pytest.param(pb.AcknowledgeRequest(owner="ada", comment="seen"), "which", id="nothing"),
-        pytest.param(pb.AcknowledgeRequest(owner="ada", comment="x" * 1001, all=True), "comment", id="too long"),
+        pytest.param(pb.AcknowledgeRequest(owner="ada", reason=" ", all=True), "reason", id="no reason"),
+        pytest.param(pb.AcknowledgeRequest(owner="ada", reason="seen"), "which", id="nothing"),
+        pytest.param(pb.AcknowledgeRequest(owner="ada", reason="x" * 1001, all=True), "reason", id="too long"),
     ],
 )
 async def test_acknowledgement_says_who_what_and_of_what(request_: pb.AcknowledgeRequest, field: str) -> None:

@@ -77,7 +77,7 @@ def test_nobody_is_promoted_who_must_not_be(
         if step.kind is not StepKind.PROMOTE or step.instance in (None, P):
             continue
         promoted = instances[step.instance]
-        assert promoted.key == made.chosen
+        assert promoted.key == made.successor
         assert promoted.promotion_rule is not PromotionRule.MUST_NOT
         assert not policy.ignores(promoted.key)
         assert promoted.reading.last_check_valid
@@ -89,11 +89,11 @@ def test_nobody_is_promoted_who_must_not_be(
 def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: PlanningPolicy) -> None:
     instances = {each.key: each for each in servers(fleet)}
     made = planned(*instances.values(), policy=policy)
-    if made.chosen is None or all(
+    if made.successor is None or all(
         not each.channels[0].gtid_positioning for each in instances.values() if each.channels
     ):
         return
-    successor = {made.chosen, *([made.interim] if made.interim is not None else [])}
+    successor = {made.successor, *([made.interim] if made.interim is not None else [])}
     received = {each.instance: parse_gtid_set(Flavor.MYSQL, each.received_gtid_set) for each in made.candidates}
     had = union_all(Flavor.MYSQL, (received[each] for each in successor))
     stated = parse_gtid_set(Flavor.MYSQL, made.loss.gtid_set)
@@ -114,11 +114,11 @@ def test_every_replica_is_accounted_for(
     )))  # fmt: skip
     assert all(each.reason for each in made.candidates)
     # These clusters have no upstreams, so their reconciliation has nothing to do.
-    assert (made.chosen is None or kind is RecoveryKind.UPSTREAM) == (not made.steps)
-    assert made.chosen is not None or made.refusal_reason
-    if kind in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.FORCED_FAILOVER) and made.chosen is not None:
-        assert [each.instance for each in chosen] == [made.chosen]
-        whole = {made.chosen, *made.followers, *made.lost_replicas}
+    assert (made.successor is None or kind is RecoveryKind.UPSTREAM) == (not made.steps)
+    assert made.successor is not None or made.refusal_reason
+    if kind in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.FORCED_FAILOVER) and made.successor is not None:
+        assert [each.instance for each in chosen] == [made.successor]
+        whole = {made.successor, *made.followers, *made.lost_replicas}
         assert whole == {each.instance for each in made.candidates}
         repointed = {step.instance for step in made.steps if step.kind is StepKind.REPOINT}
         assert repointed == set(made.followers)
@@ -127,4 +127,4 @@ def test_every_replica_is_accounted_for(
 @given(FLEET, POLICY)
 def test_nobody_is_promoted_only_if_nobody_may_be(fleet: list[dict[str, Any]], policy: PlanningPolicy) -> None:
     made = planned(*servers(fleet), policy=replace(policy, loss_rule=LossRule.AVAILABILITY_FIRST))
-    assert made.chosen is not None or all(each.verdict is CandidateVerdict.REFUSED for each in made.candidates)
+    assert made.successor is not None or all(each.verdict is CandidateVerdict.REFUSED for each in made.candidates)

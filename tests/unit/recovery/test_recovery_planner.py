@@ -63,7 +63,7 @@ ORDER = [
 @pytest.mark.parametrize(("a", "b", "chosen"), ORDER)
 def test_order_of_promotion_candidates(a: dict[str, Any], b: dict[str, Any], chosen: str) -> None:
     for pair in itertools.permutations((replica("a", **a), replica("b", **b))):
-        assert plan(*pair).chosen == key(chosen)
+        assert plan(*pair).successor == key(chosen)
 
 
 REFUSED = [
@@ -87,32 +87,32 @@ def test_refused_replica_is_named_with_its_reason(facts: dict[str, Any], refusal
     entry = next(each for each in planned.candidates if each.instance == key("a"))
     assert (entry.verdict, entry.refusal, entry.rank) == (CandidateVerdict.REFUSED, refusal, 0)
     assert entry.reason
-    assert planned.chosen == key("b")
+    assert planned.successor == key("b")
 
 
 @pytest.mark.parametrize(
     "facts", [{"log_bin": False}, {"log_replica_updates": False}, {"log_replica_updates": None}, {"version": ""}]
 )
 def test_replica_that_is_no_proven_source_comes_after_its_equals(facts: dict[str, Any]) -> None:
-    assert plan(replica("a", **facts), replica("b"), replica("c", 90)).chosen == key("b")
+    assert plan(replica("a", **facts), replica("b"), replica("c", 90)).successor == key("b")
 
 
 def test_loss_of_transactions_is_worse_than_loss_of_replicas() -> None:
     mixed: dict[str, Any] = {"binlog_format": "MIXED"}
     others = replica("b", **mixed), replica("c", **mixed)
-    assert plan(replica("a"), *others).chosen == key("b")
+    assert plan(replica("a"), *others).successor == key("b")
     planned = plan(replica("a", 120), *others)
-    assert (planned.chosen, names(planned.lost_replicas)) == (key("a"), ["b", "c"])
+    assert (planned.successor, names(planned.lost_replicas)) == (key("a"), ["b", "c"])
 
 
 def test_stopped_applier_without_error_may_be_promoted() -> None:
     planned = plan(replica("a", 100, executed=1, sql_state=ThreadState.OFF), replica("b", 90))
-    assert planned.chosen == key("a")
+    assert planned.successor == key("a")
 
 
 def test_nobody_is_promoted_when_all_are_banned_or_broken() -> None:
     planned = plan(replica("a", promotion_rule=PromotionRule.MUST_NOT), replica("b", reading=UNREADABLE))
-    assert planned.chosen is None
+    assert planned.successor is None
     assert planned.refusal is PlanRefusal.NO_PROMOTION_CANDIDATE
     assert planned.steps == ()
     assert all(each.verdict is CandidateVerdict.REFUSED for each in planned.candidates)
@@ -124,18 +124,18 @@ def test_replica_with_the_lowest_version_catches_up_from_an_upgraded_one() -> No
         *(replica(name, count, version="8.0.40") for name, count in (("d", 60), ("e", 50))),
     ]
     planned = plan(*five)
-    assert (planned.chosen, planned.interim, names(planned.followers)) == (key("d"), key("a"), ["a", "b", "c", "e"])
+    assert (planned.successor, planned.interim, names(planned.followers)) == (key("d"), key("a"), ["a", "b", "c", "e"])
 
     five[0] = replica("a", 90, version="8.4.3", purged_gtid_set=gtids(65))
     planned = plan(*five)
-    assert (planned.chosen, names(planned.lost_replicas)) == (key("a"), ["d", "e"])
+    assert (planned.successor, names(planned.lost_replicas)) == (key("a"), ["d", "e"])
     assert "its version 8.0.40 is lower" in next(e.reason for e in planned.candidates if e.instance == key("d"))
 
 
 def test_data_centre_example_without_preferred_replica() -> None:
     """Worked example E2: same position, the one in the data centre of the dead primary, everybody follows."""
     planned = plan(replica("a"), replica("b", data_center="west"), replica("c", 80))
-    assert planned.chosen == key("a")
+    assert planned.successor == key("a")
     assert names(planned.followers) == ["b", "c"]
     assert planned.lost_replicas == ()
 
@@ -167,7 +167,7 @@ def test_own_transactions_of_a_replica_are_errant_and_do_not_make_it_ahead() -> 
     own = replica("z").server_uuid
     with_errant = replica("z", executed_gtid_set=f"{gtids(100)},{own}:1-5")
     planned = plan(replica("a"), with_errant)
-    assert planned.chosen == key("a")
+    assert planned.successor == key("a")
     assert planned.lost_replicas == ()
 
 
@@ -179,7 +179,7 @@ def test_transactions_of_a_former_primary_are_not_errant() -> None:
         replica("z", executed_gtid_set=both),
         failed=primary(executed_gtid_set=both),
     )
-    assert planned.chosen == key("z")
+    assert planned.successor == key("z")
     assert names(planned.lost_replicas) == []
 
 
@@ -189,7 +189,7 @@ def test_mariadb_compares_per_domain() -> None:
         mariadb_replica("b", 100),
         failed=mariadb_primary(version="10.11.6-MariaDB"),
     )
-    assert planned.chosen == key("a")
+    assert planned.successor == key("a")
     assert names(planned.followers) == ["b"]
     promote = next(step for step in planned.steps if step.kind is StepKind.PROMOTE)
     assert promote.statements == ("SET GLOBAL read_only = 0", "STOP ALL SLAVES", "RESET SLAVE '' ALL")

@@ -53,7 +53,7 @@ def co(*instances: Instance, **facts: Any) -> Plan:
 def test_other_primary_takes_over_even_from_who_has_more() -> None:
     dead, other = pair({"received": 90, "read_only": True})
     made = co(dead, other, replica("a", 100))
-    assert (made.chosen, made.interim) == (key("o"), key("a"))
+    assert (made.successor, made.interim) == (key("o"), key("a"))
     assert hosts(made, StepKind.REPOINT) == ["a"]
     promote = first(made, StepKind.PROMOTE)
     assert "SOURCE_HOST = 'p'" in promote.statements[2], "it fetched from a, and reads from p again"
@@ -74,27 +74,27 @@ def test_other_primary_that_took_writes_already_is_not_made_writable() -> None:
 def test_other_primary_that_cannot_be_promoted_leaves_nobody() -> None:
     dead, other = pair({"received": 90, "promotion_rule": PromotionRule.MUST_NOT})
     made = co(dead, other, replica("a"))
-    assert (made.chosen, made.refusal) == (None, PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED)
+    assert (made.successor, made.refusal) == (None, PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED)
 
 
 def test_replica_is_promoted_if_both_co_primaries_are_dead() -> None:
     dead, other = pair({"reading": UNREADABLE, "read_only": True})
-    assert co(dead, other, replica("a")).chosen == key("a")
+    assert co(dead, other, replica("a")).successor == key("a")
 
 
 def test_best_replica_is_promoted_beside_a_read_only_primary_where_policy_allows_it() -> None:
     free = PlanningPolicy(co_primary_must_promote_other=False)
     dead, other = pair({"received": 90, "read_only": True})
     made = co(dead, other, replica("a", 100), policy=free)
-    assert made.chosen == key("a")
+    assert made.successor == key("a")
     assert "RESET REPLICA ALL" in " ".join(first(made, StepKind.PROMOTE).statements), "the ring is broken"
     dead, other = pair({"received": 90, "read_only": None})
-    assert co(dead, other, replica("a", 100), policy=free).chosen == key("o"), "unknown counts as writable"
+    assert co(dead, other, replica("a", 100), policy=free).successor == key("o"), "unknown counts as writable"
 
 
 def test_place_vetoes_no_co_primary() -> None:
     dead, other = pair({"data_center": "west"})
-    assert co(dead, other, policy=PlanningPolicy(prevent_cross_data_center=True)).chosen == key("o")
+    assert co(dead, other, policy=PlanningPolicy(prevent_cross_data_center=True)).successor == key("o")
     assert co(primary(), replica("a")).refusal is PlanRefusal.PRIMARY_NOT_FOUND
 
 
@@ -154,7 +154,7 @@ def switchover(*instances: Instance, **facts: Any) -> Plan:
 
 def test_switchover_blocks_catches_up_promotes_and_re_points_everybody() -> None:
     made = switchover(healthy("a"), healthy("b"), target=key("b"))
-    assert (made.chosen, made.refusal, made.loss.state) == (key("b"), None, LossState.PROVEN_NONE)
+    assert (made.successor, made.refusal, made.loss.state) == (key("b"), None, LossState.PROVEN_NONE)
     assert [step.kind.value for step in made.steps] == [
         "preflight", "preflight", "preflight", "choose", "catch_up", "demote", "block", "catch_up", "promote",
         "publish", "repoint", "repoint", "verify",
@@ -167,7 +167,7 @@ def test_switchover_blocks_catches_up_promotes_and_re_points_everybody() -> None
 TARGETS = [
     pytest.param([healthy("a")], {}, "a", None, id="the only replica"),
     pytest.param([], {}, None, PlanRefusal.NO_REPLICAS, id="no replicas"),
-    pytest.param([healthy("a"), healthy("b")], {}, None, PlanRefusal.TARGET_NOT_INDICATED, id="which one?"),
+    pytest.param([healthy("a"), healthy("b")], {}, None, PlanRefusal.SUCCESSOR_NOT_INDICATED, id="which one?"),
     pytest.param([healthy("a", 90), healthy("b")], {"any_target": True}, "b", None, id="the best"),
     pytest.param(
         [healthy("a", 90, promotion_rule=PromotionRule.PREFER), healthy("b")],
@@ -187,24 +187,30 @@ TARGETS = [
         [healthy("a", log_bin=False), healthy("b", log_bin=False)],
         {"any_target": True},
         None,
-        PlanRefusal.TARGET_NOT_DEDUCIBLE,
+        PlanRefusal.SUCCESSOR_NOT_DEDUCIBLE,
         id="no replica could be a source",
     ),
     pytest.param(
-        [healthy("a")], {"target": key("z")}, None, PlanRefusal.TARGET_NOT_DIRECT_REPLICA, id="not a direct replica"
+        [healthy("a")], {"target": key("z")}, None, PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, id="not a direct replica"
     ),
     pytest.param(
-        [healthy("a", promotion_rule=PromotionRule.MUST_NOT)], {}, None, PlanRefusal.TARGET_BANNED, id="banned"
+        [healthy("a", promotion_rule=PromotionRule.MUST_NOT)], {}, None, PlanRefusal.SUCCESSOR_BANNED, id="banned"
     ),
-    pytest.param([healthy("a", lag=timedelta(seconds=21))], {}, None, PlanRefusal.TARGET_LAGGING, id="lags"),
+    pytest.param([healthy("a", lag=timedelta(seconds=21))], {}, None, PlanRefusal.SUCCESSOR_LAGGING, id="lags"),
     pytest.param([healthy("a", lag=timedelta(seconds=20))], {}, "a", None, id="lags as much as it may"),
     pytest.param(
         [healthy("a", lag=timedelta(seconds=65), sql_delay=timedelta(seconds=60))], {}, "a", None, id="delay is no lag"
     ),
     pytest.param([healthy("a", lag=None)], {}, "a", None, id="unknown lag, nothing to apply"),
-    pytest.param([healthy("a", lag=None, executed=9)], {}, None, PlanRefusal.TARGET_LAGGING, id="unknown lag, backlog"),
     pytest.param(
-        [healthy("a", sql_state=ThreadState.OFF)], {}, None, PlanRefusal.TARGET_NOT_PROMOTABLE, id="does not replicate"
+        [healthy("a", lag=None, executed=9)], {}, None, PlanRefusal.SUCCESSOR_LAGGING, id="unknown lag, backlog"
+    ),
+    pytest.param(
+        [healthy("a", sql_state=ThreadState.OFF)],
+        {},
+        None,
+        PlanRefusal.SUCCESSOR_NOT_PROMOTABLE,
+        id="does not replicate",
     ),
     pytest.param(
         [healthy("a"), healthy("b", version="8.0.40")],
@@ -247,12 +253,12 @@ def test_target_of_a_switchover(
 ) -> None:
     made = switchover(*replicas, **facts)
     assert made.refusal is refusal
-    assert made.chosen == (key(chosen) if chosen else None)
+    assert made.successor == (key(chosen) if chosen else None)
     assert bool(made.steps) is (refusal is None)
 
 
 def test_former_primary_that_cannot_follow_is_lost() -> None:
     old = replace(primary(reading=READ), version="8.0.40", executed_gtid_set=gtids(100))
     made = switchover(healthy("a"), primary=old)
-    assert made.chosen == key("a")
+    assert made.successor == key("a")
     assert names(made.lost_replicas) == ["p"]

@@ -97,10 +97,10 @@ def test_plan_and_run_have_the_same_statements_in_the_same_order(
     policy = PlanningPolicy(loss_rule=rule)
 
     plan = planned(*servers, kind=kind, policy=policy, any_target=True)
-    recovery = run(fleet_of(*servers), recovery_of(kind, terms=Terms(choose_target=True)), policy)
+    recovery = run(fleet_of(*servers), recovery_of(kind, terms=Terms(choose_successor=True)), policy)
 
-    assert recovery.state.promoted is (plan.chosen is not None), recovery.error
-    if plan.chosen is not None:
+    assert recovery.state.promoted is (plan.successor is not None), recovery.error
+    if plan.successor is not None:
         executed = [step for step in recovery.steps if step.state is not StepState.SKIPPED]
         assert list(map(shown, plan.steps)) == list(map(shown, executed))
         assert recovery.loss is not None
@@ -223,14 +223,14 @@ def test_choice_counts_the_replicas_that_it_would_lose(rule: PromotionRule) -> N
     errant = f"{replica('a').server_uuid}:1"
     nearest = replica("a", executed_gtid_set=f"{gtids(100)},{errant}", purged_gtid_set=errant, promotion_rule=rule)
     plan = planned(primary(), nearest, replica("b", data_center="west"), replica("c", data_center="west"))
-    assert (plan.chosen, plan.lost_replicas) == (key("b"), ())
+    assert (plan.successor, plan.lost_replicas) == (key("b"), ())
 
 
 def test_plan_for_a_busy_primary_allows_for_replicas_that_were_read_later() -> None:
     servers = primary(reading=READ), live("a", received=105), live("b", received=110)
     for kind in (RecoveryKind.SWITCHOVER, RecoveryKind.FORCED_TAKEOVER):
         plan = planned(*servers, kind=kind, target=key("a"), policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
-        assert plan.chosen == key("a"), plan.refusal_reason
+        assert plan.successor == key("a"), plan.refusal_reason
 
 
 def test_candidate_that_restarts_writable_and_without_its_last_transactions_is_not_published() -> None:
@@ -257,13 +257,13 @@ def test_transactions_that_only_the_replica_of_a_dead_replica_has_are_kept() -> 
 
 def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
     former = replica("f", 10, read_only=False, channels=())
-    assert planned(primary(), former, former_primaries=frozenset([former.key])).chosen is None
+    assert planned(primary(), former, former_primaries=frozenset([former.key])).successor is None
 
 
 def test_replica_whose_promotion_was_refused_feeds_and_follows_the_next_candidate() -> None:
     topology = snapshot(primary(), replica("a", 110), replica("b", 100))
     plan = decide(Situation(topology, P, NOW, excluded={key("a"): "a privilege is missing"}))
-    assert (plan.chosen, plan.interim, plan.lost_replicas, plan.loss.gtid_set) == (key("b"), key("a"), (), "")
+    assert (plan.successor, plan.interim, plan.lost_replicas, plan.loss.gtid_set) == (key("b"), key("a"), (), "")
 
 
 def with_local_writes(received: int, applied: int) -> Instance:
@@ -278,7 +278,7 @@ def test_local_writes_on_mariadb_do_not_hide_a_relay_log() -> None:
 
 def test_local_writes_on_mariadb_are_neither_progress_nor_loss() -> None:
     plan = planned(mariadb_primary(), with_local_writes(98, 98), mariadb_replica("b", 100))
-    assert (plan.chosen, plan.loss.gtid_set) == (key("b"), "")
+    assert (plan.successor, plan.loss.gtid_set) == (key("b"), "")
 
 
 @pytest.mark.parametrize(("sql_state", "is_refused"), [(ThreadState.OFF, True), (ThreadState.ON, False)])
@@ -295,4 +295,4 @@ def test_start_that_would_delete_the_only_copy_on_mariadb_is_refused(sql_state: 
 
 def test_privileged_writes_on_a_mariadb_replica_are_stopped_and_do_not_cost_the_failover() -> None:
     written = replace(with_local_writes(100, 100), read_only_write_time=NOW)
-    assert planned(mariadb_primary(), written, mariadb_replica("b", 100)).chosen == key("b")
+    assert planned(mariadb_primary(), written, mariadb_replica("b", 100)).successor == key("b")

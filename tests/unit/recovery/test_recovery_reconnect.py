@@ -90,7 +90,7 @@ def test_mariadb_replica_with_a_backlog_reconnects_only_while_its_applier_runs()
     made = plan(Situation(snapshot(mariadb_primary(), receives, applies), P, NOW, kind=RECONNECT))
     assert hosts(made, StepKind.RECONNECT) == ["b"]
     made = plan(Situation(snapshot(mariadb_primary(), receives), P, NOW, kind=RECONNECT))
-    assert made.chosen is None
+    assert made.successor is None
     assert "delete its relay log" in made.candidates[0].reason
 
 

@@ -48,7 +48,7 @@ def steps(made: Plan) -> list[str]:
 def test_subset_is_made_read_only_and_attached() -> None:
     made = plan(former(), present(), sibling())
     assert steps(made) == ["fence p", "verify n", "attach p", "verify n"]
-    assert (made.chosen, made.refusal) == (N, None)
+    assert (made.successor, made.refusal) == (N, None)
     assert "SOURCE_HOST = 'n'" in made.steps[2].statements[0]
 
 
@@ -153,7 +153,7 @@ REFUSED = [
 @pytest.mark.parametrize(("instances", "refusal"), REFUSED)
 def test_what_cannot_be_done_is_refused(instances: list[Instance], refusal: PlanRefusal) -> None:
     made = plan(*instances)
-    assert (made.chosen, made.refusal) == (None, refusal)
+    assert (made.successor, made.refusal) == (None, refusal)
     assert made.refusal_reason
 
 

@@ -53,7 +53,7 @@ NO_OTHER_REGION = PlanningPolicy(prevent_cross_region=True)
 
 def test_example_e1_the_preferred_one_takes_over_from_the_most_advanced() -> None:
     made = planned(primary(), replica("a"), replica("b", data_center="west"), replica("c", 80, promotion_rule=PREFER))
-    assert (made.chosen, made.interim) == (key("c"), key("a"))
+    assert (made.successor, made.interim) == (key("c"), key("a"))
     assert made.lost_replicas == ()
     assert hosts(made, StepKind.CATCH_UP) == ["c>a"]
     assert hosts(made, StepKind.DRAIN) == ["a"]
@@ -62,7 +62,7 @@ def test_example_e1_the_preferred_one_takes_over_from_the_most_advanced() -> Non
 
 def test_example_e2_the_most_advanced_one_is_as_good_as_any() -> None:
     made = planned(primary(), replica("a"), replica("b", data_center="west"), replica("c", 80))
-    assert (made.chosen, made.interim) == (key("a"), None)
+    assert (made.successor, made.interim) == (key("a"), None)
 
 
 def test_example_e4_geographic_veto() -> None:
@@ -70,10 +70,10 @@ def test_example_e4_geographic_veto() -> None:
     near: dict[str, Any] = {"region": "eu"}
     dead = primary(region="eu")
     made = planned(dead, replica("a", 100, **far), replica("b", 90, **near), policy=NO_OTHER_REGION)
-    assert (made.chosen, made.interim) == (key("b"), key("a"))
+    assert (made.successor, made.interim) == (key("b"), key("a"))
     banned = replica("b", 90, promotion_rule=MUST_NOT, **near)
     made = planned(dead, replica("a", 100, **far), banned, policy=NO_OTHER_REGION)
-    assert (made.chosen, made.refusal) == (None, PlanRefusal.VETO)
+    assert (made.successor, made.refusal) == (None, PlanRefusal.VETO)
     assert entry(made, "a").refusal is Refusal.OTHER_REGION
     assert "prevent_cross_region" in made.refusal_reason
     assert made.steps == ()
@@ -178,16 +178,16 @@ CHOSEN = [
 def test_who_is_promoted(servers: dict[str, dict[str, Any]], policy: PlanningPolicy | None, chosen: str) -> None:
     replicas = [replica(name, **facts) for name, facts in servers.items()]
     for order in itertools.permutations(replicas):
-        assert planned(primary(), *order, policy=policy or PlanningPolicy()).chosen == key(chosen)
+        assert planned(primary(), *order, policy=policy or PlanningPolicy()).successor == key(chosen)
 
 
 def test_replica_of_the_most_advanced_one_may_take_over_from_it() -> None:
     below = replica("r", 100, source=key("a"), promotion_rule=PREFER)
     assert planned(
         primary(), replica("a"), replica("b"), replace(below, promotion_rule=PromotionRule.NEUTRAL)
-    ).chosen == key("a")
+    ).successor == key("a")
     made = planned(primary(), replica("a", data_center="west"), replica("b", 90), below)
-    assert (made.chosen, made.interim) == (key("r"), key("a"))
+    assert (made.successor, made.interim) == (key("r"), key("a"))
     catch_up = next(step for step in made.steps if step.kind is StepKind.CATCH_UP)
     assert catch_up.statements == ("START REPLICA",)
     assert hosts(made, StepKind.REPOINT) == ["a", "b"]
@@ -200,24 +200,24 @@ def test_replica_that_cannot_follow_the_successor_follows_the_one_that_fed_it() 
         replica("c", 80, version="8.0.40", binlog_format="ROW", promotion_rule=PREFER, server_id=777),
         replica("d", 70, version="8.0.40", server_id=777),
     )  # fmt: skip
-    assert (made.chosen, made.interim, made.lost_replicas) == (key("c"), key("a"), ())
+    assert (made.successor, made.interim, made.lost_replicas) == (key("c"), key("a"), ())
     assert hosts(made, StepKind.REPOINT) == ["a", "b", "d>a"]
     assert entry(made, "d").source == key("a")
 
 
 def test_who_died_or_did_not_catch_up_is_not_tried_again() -> None:
     servers = (primary(), replica("a"), replica("b", 90, promotion_rule=PREFER))
-    assert planned(*servers).chosen == key("b")
-    assert decide(Situation(snapshot(*servers), P, NOW, passed_over=frozenset({key("b")}))).chosen == key("a")
-    assert decide(Situation(snapshot(*servers), P, NOW, excluded={key("b"): "it died"})).chosen == key("a")
+    assert planned(*servers).successor == key("b")
+    assert decide(Situation(snapshot(*servers), P, NOW, passed_over=frozenset({key("b")}))).successor == key("a")
+    assert decide(Situation(snapshot(*servers), P, NOW, excluded={key("b"): "it died"})).successor == key("a")
     assert decide(
         Situation(snapshot(*servers), P, NOW, stuck={key("b"): "it did not apply what it received"})
-    ).chosen == key("a")
+    ).successor == key("a")
 
 
 def test_delay_is_taken_off_the_one_that_catches_up() -> None:
     made = planned(primary(), replica("a"), replica("b", 90, promotion_rule=PREFER, sql_delay=timedelta(hours=1)))
-    assert made.chosen == key("a"), "a source that is delayed may not feed one that is not"
+    assert made.successor == key("a"), "a source that is delayed may not feed one that is not"
     made = planned(primary(), replica("a"), replica("b", 90, promotion_rule=PREFER, sql_delay=timedelta(seconds=5)))
     catch_up = next(step for step in made.steps if step.kind is StepKind.CATCH_UP)
     assert "SOURCE_DELAY = 0" in catch_up.statements[1]
@@ -228,12 +228,12 @@ def test_loss_is_that_of_the_most_advanced_one() -> None:
     semi_sync = SemiSync(True, True, 1, 1, timedelta(seconds=10))
     dead = primary(semi_sync=semi_sync)
     made = planned(dead, replica("a", 110, semi_sync=ACKER), replica("b", 50, promotion_rule=PREFER))
-    assert (made.chosen, made.loss.state) == (key("b"), LossState.PROVEN_NONE)
+    assert (made.successor, made.loss.state) == (key("b"), LossState.PROVEN_NONE)
 
 
 def test_mariadb_replica_catches_up_too() -> None:
     made = planned(mariadb_primary(), mariadb_replica("a", 110), mariadb_replica("b", 100, promotion_rule=PREFER))
-    assert (made.chosen, made.interim) == (key("b"), key("a"))
+    assert (made.successor, made.interim) == (key("b"), key("a"))
     catch_up = next(step for step in made.steps if step.kind is StepKind.CATCH_UP)
     assert catch_up.statements[1].startswith("CHANGE MASTER '' TO MASTER_HOST = 'a'")
 
@@ -247,11 +247,11 @@ NO_SOURCE = [
 @pytest.mark.parametrize(("facts", "reason"), NO_SOURCE)
 def test_most_advanced_replica_is_promoted_although_it_can_be_no_source(facts: dict[str, Any], reason: str) -> None:
     made = planned(primary(), replica("a", **facts), replica("b", 90, **facts))
-    assert made.chosen == key("a")
+    assert made.successor == key("a")
     assert reason in entry(made, "a").reason
     assert names(made.lost_replicas) == ["b"]
     banned = replica("a", promotion_rule=MUST_NOT, **facts)
-    assert planned(primary(), banned, replica("b", 90, **facts)).chosen == key("b")
+    assert planned(primary(), banned, replica("b", 90, **facts)).successor == key("b")
 
 
 def without_gtid(name: str, file: int, position: int, **facts: Any) -> Any:
@@ -270,12 +270,12 @@ def without_gtid(name: str, file: int, position: int, **facts: Any) -> Any:
 def test_without_gtid_the_most_advanced_position_is_promoted_and_the_others_are_lost() -> None:
     dead = primary(executed_gtid_set="", gtid_mode="OFF")
     made = planned(dead, without_gtid("a", 999_999, 500), without_gtid("b", 1_000_000, 4), without_gtid("c", 7, 900))
-    assert made.chosen == key("b")
+    assert made.successor == key("b")
     assert names(made.lost_replicas) == ["a", "c"]
     assert made.loss.state is LossState.UNKNOWN
     assert "without GTID" in entry(made, "a").reason
     assert "binlog.999999:500" in entry(made, "a").reason
-    assert planned(dead, without_gtid("a", 1, 1, read_position=None, executed_position=None)).chosen is None
+    assert planned(dead, without_gtid("a", 1, 1, read_position=None, executed_position=None)).successor is None
 
 
 NOT_READ = [
@@ -289,7 +289,7 @@ NOT_READ = [
 @pytest.mark.parametrize("facts", NOT_READ)
 def test_what_nobody_was_asked_refuses_nobody(facts: dict[str, Any]) -> None:
     made = planned(primary(), replica("a", 90, **facts), replica("b", 100, **facts))
-    assert made.chosen == key("b")
+    assert made.successor == key("b")
     assert made.lost_replicas == ()
 
 
@@ -297,39 +297,39 @@ def test_without_gtid_who_stands_where_the_successor_stood_follows_it() -> None:
     dead = primary(executed_gtid_set="", gtid_mode="OFF")
     servers = [without_gtid(name, 3, position) for name, position in (("a", 900), ("b", 900), ("c", 800))]
     made = planned(dead, *servers)
-    assert (made.chosen, names(made.followers), names(made.lost_replicas)) == (key("a"), ["b"], ["c"])
+    assert (made.successor, names(made.followers), names(made.lost_replicas)) == (key("a"), ["b"], ["c"])
     repoint, detach = (next(s for s in made.steps if s.kind is kind) for kind in (StepKind.REPOINT, StepKind.DETACH))
     place = "SOURCE_LOG_FILE = '<file>', SOURCE_LOG_POS = <position>, SOURCE_AUTO_POSITION = 0"
     assert place in repoint.statements[1]
     assert place in detach.statements[1]
     preferred = planned(dead, *servers, without_gtid("d", 3, 900, promotion_rule=PREFER, data_center="west"))
-    assert (preferred.chosen, preferred.interim) == (key("d"), None)
+    assert (preferred.successor, preferred.interim) == (key("d"), None)
 
 
 def test_positions_decide_where_no_transaction_is_known() -> None:
     empty: dict[str, Any] = {"executed_gtid_set": "", "received_gtid_set": ""}
     ahead = replica("b", **empty, read_position=BinlogPosition("binlog.000002", 4))
     behind = replica("a", **empty, read_position=BinlogPosition("binlog.000001", 900))
-    assert planned(primary(executed_gtid_set=""), behind, ahead).chosen == key("b")
+    assert planned(primary(executed_gtid_set=""), behind, ahead).successor == key("b")
 
 
 def test_takeover_goes_to_who_was_named_or_to_nobody_unannounced() -> None:
     servers = (replace(primary(), reading=replica("x").reading), replica("a"), replica("b", 90))
     takeover: dict[str, Any] = {"kind": RecoveryKind.FORCED_TAKEOVER}
     made = planned(*servers, target=key("b"), **takeover)
-    assert (made.chosen, made.interim, made.refusal) == (key("b"), key("a"), None)
+    assert (made.successor, made.interim, made.refusal) == (key("b"), key("a"), None)
     assert "was named" in entry(made, "b").reason
     assert planned(*servers, target=key("a"), **takeover).interim is None
     deaf = replica("b", 90, log_bin=False)
     made = planned(*servers[:2], deaf, target=key("b"), **takeover)
-    assert (made.chosen, made.refusal) == (key("a"), PlanRefusal.TARGET_NOT_PROMOTABLE)
+    assert (made.successor, made.refusal) == (key("a"), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE)
     assert entry(made, "a").verdict is CandidateVerdict.CHOSEN
 
 
 TAKEOVER_REFUSED = [
-    pytest.param({"target": None}, PlanRefusal.TARGET_NOT_INDICATED, id="nobody named"),
-    pytest.param({"target": key("nobody")}, PlanRefusal.TARGET_NOT_DIRECT_REPLICA, id="no replica"),
-    pytest.param({"target": key("n")}, PlanRefusal.TARGET_BANNED, id="banned"),
+    pytest.param({"target": None}, PlanRefusal.SUCCESSOR_NOT_INDICATED, id="nobody named"),
+    pytest.param({"target": key("nobody")}, PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, id="no replica"),
+    pytest.param({"target": key("n")}, PlanRefusal.SUCCESSOR_BANNED, id="banned"),
 ]
 
 
@@ -337,12 +337,12 @@ TAKEOVER_REFUSED = [
 def test_takeover_is_refused(facts: dict[str, Any], refusal: PlanRefusal) -> None:
     servers = (primary(), replica("a"), replica("n", promotion_rule=MUST_NOT))
     made = planned(*servers, kind=RecoveryKind.FORCED_TAKEOVER, **facts)
-    assert (made.chosen, made.refusal, made.steps) == (None, refusal, ())
+    assert (made.successor, made.refusal, made.steps) == (None, refusal, ())
 
 
 def test_forced_failover_needs_the_one_primary() -> None:
     forced: dict[str, Any] = {"kind": RecoveryKind.FORCED_FAILOVER}
-    assert planned(primary(), replica("a"), **forced).chosen == key("a")
+    assert planned(primary(), replica("a"), **forced).successor == key("a")
     two = (primary(), replica("a"), primary(key=key("q")))
     assert planned(*two, **forced).refusal is PlanRefusal.PRIMARY_NOT_UNIQUE
     assert planned(primary(), replica("a"), failed=key("a"), **forced).refusal is PlanRefusal.PRIMARY_NOT_FOUND
@@ -372,5 +372,5 @@ def test_errant_transactions_of_the_most_advanced_are_named() -> None:
     made = planned(
         primary(), replica("a", errant_gtid_set=errant, executed_gtid_set=f"{gtids(100)},{errant}"), replica("b")
     )
-    assert made.chosen == key("b")
+    assert made.successor == key("b")
     assert made.failed == P

@@ -52,21 +52,21 @@ async def test_request_that_cannot_be_met_is_refused_before_anything_begins() ->
     async with running(Node(healthy())) as node:
         with pytest.raises(PlanRefused) as refused:
             await switch_over(node, Terms())
-        assert refused.value.refusal is PlanRefusal.TARGET_NOT_INDICATED
-        assert refused.value.facts()["refusal"] == "TARGET_NOT_INDICATED"
+        assert refused.value.refusal is PlanRefusal.SUCCESSOR_NOT_INDICATED
+        assert refused.value.facts()["refusal"] == "SUCCESSOR_NOT_INDICATED"
         with pytest.raises(ClusterUnknown):
             await node.app.requests.start_on("nobody's", RecoveryKind.SWITCHOVER, TO_A, "", "ada")
         node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
         with pytest.raises(NotLeader):
             await switch_over(node)
         plan = await node.app.requests.plan_on("shop", RecoveryKind.SWITCHOVER, TO_A)
-        assert plan.chosen == key("a"), "any node plans"
+        assert plan.successor == key("a"), "any node plans"
         assert node.executor.commands == []
         assert node.consensus.records == {}
 
 
 async def test_request_promotes_only_the_target_that_the_caller_saw() -> None:
-    terms, kind = Terms(choose_target=True), RecoveryKind.SWITCHOVER
+    terms, kind = Terms(choose_successor=True), RecoveryKind.SWITCHOVER
     async with running(Node(healthy())) as node:
         with pytest.raises(PlanRefused, match="the plan has changed"):
             await node.app.requests.start_on("shop", kind, terms, "", "ada", Precondition(None, key("forgotten")))

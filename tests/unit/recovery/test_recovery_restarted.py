@@ -83,7 +83,7 @@ def test_channel_from_outside_is_never_removed_and_that_of_a_co_primary_stays() 
     for partner, detached in (("partner", []), ("", ["a"])):
         policy = PlanningPolicy(partner=partner)
         plan = planned(*servers, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a"), policy=policy)
-        assert (plan.chosen, hosts(plan, StepKind.DETACH)) == (key("a"), detached)
+        assert (plan.successor, hosts(plan, StepKind.DETACH)) == (key("a"), detached)
 
 
 def why_not_reopened(*servers: Instance) -> str:

@@ -85,7 +85,7 @@ def test_mariadb_sources_write_in_domains_of_their_own() -> None:
 def test_replica_with_two_sources_follows_the_successor_by_one_channel() -> None:
     both = with_two(replica("m", 100), executed=f"{gtids(100)},{gtids(50, of=Q)}")
     made = planned(primary(), replica("a", 100), both)
-    assert (made.chosen, made.lost_replicas, made.loss.gtid_set) == (key("a"), (), "")
+    assert (made.successor, made.lost_replicas, made.loss.gtid_set) == (key("a"), (), "")
     (moved,) = [step for step in made.steps if step.kind is StepKind.REPOINT]
     assert all(statement.endswith("FOR CHANNEL ''") for statement in moved.statements)
 
@@ -93,11 +93,11 @@ def test_replica_with_two_sources_follows_the_successor_by_one_channel() -> None
 def test_replica_with_two_sources_is_promoted_only_if_nothing_else_is_left_and_a_person_wants_it() -> None:
     both = with_two(replica("m", 100), executed=f"{gtids(100)},{gtids(50, of=Q)}")
     automatic = planned(primary(), both)
-    assert (automatic.chosen, automatic.candidates[0].refusal) == (None, Refusal.MULTI_SOURCE)
+    assert (automatic.successor, automatic.candidates[0].refusal) == (None, Refusal.MULTI_SOURCE)
     assert "`primacy failover` promotes m:3306 anyway" in automatic.refusal_reason
-    assert planned(primary(), both, kind=RecoveryKind.FORCED_FAILOVER).chosen == key("m")
+    assert planned(primary(), both, kind=RecoveryKind.FORCED_FAILOVER).successor == key("m")
     other = replica("z", 90, log_bin=False)
-    assert planned(primary(), both, other, kind=RecoveryKind.FORCED_FAILOVER).chosen == key("z")
+    assert planned(primary(), both, other, kind=RecoveryKind.FORCED_FAILOVER).successor == key("z")
 
 
 def test_replica_with_two_sources_leaves_a_dead_intermediate_by_one_channel() -> None:

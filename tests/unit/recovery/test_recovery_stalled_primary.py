@@ -35,5 +35,5 @@ def test_waiver_needs_a_complete_lock_out(
 
 def test_lock_out_proves_nothing_about_the_loss() -> None:
     situation = Situation(snapshot(STALLED, replica("a")), P, NOW)
-    assert plan(situation).chosen == key("a")
-    assert plan(replace(situation, policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))).chosen is None
+    assert plan(situation).successor == key("a")
+    assert plan(replace(situation, policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))).successor is None

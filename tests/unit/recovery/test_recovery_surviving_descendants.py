@@ -43,7 +43,7 @@ def forced(*replicas: Instance, failed: Instance | None = None, **facts: Any) ->
 def test_best_of_those_below_is_promoted_and_the_others_follow_it() -> None:
     made = forced(DEAD, below("b", 90), below("c", 95))
 
-    assert made.chosen == key("c")
+    assert made.successor == key("c")
     assert names(made.followers) == ["b"]
     assert names(made.lost_replicas) == ["a"]
     assert hosts(made, StepKind.FENCE) == ["p"]
@@ -54,24 +54,24 @@ def test_best_of_those_below_is_promoted_and_the_others_follow_it() -> None:
 
 def test_what_they_received_counts_although_it_came_from_a_dead_replica() -> None:
     made = forced(DEAD, below("b", 100, executed=10), below("c", 90))
-    assert made.chosen == key("b")
+    assert made.successor == key("b")
 
 
 def test_those_below_several_dead_replicas_are_compared() -> None:
     other = replica("d", 100, reading=UNREADABLE)
     made = forced(DEAD, other, below("b", 90), below("c", 95, source="d"))
-    assert (made.chosen, names(made.followers)) == (key("c"), ["b"])
+    assert (made.successor, names(made.followers)) == (key("c"), ["b"])
     assert hosts(made, StepKind.FREEZE) == ["b>a", "c>d"]
 
 
 def test_search_goes_down_until_somebody_answers() -> None:
     made = forced(DEAD, below("b", reading=UNREADABLE), below("c", source="b"))
-    assert made.chosen == key("c")
+    assert made.successor == key("c")
 
 
 def test_descendant_is_no_candidate_while_a_direct_replica_has_as_much() -> None:
     made = forced(DEAD, below("b", 80), replica("d", 80))
-    assert made.chosen == key("d")
+    assert made.successor == key("d")
     assert {each.instance for each in made.candidates} == {key("a"), key("d")}
 
 
@@ -91,12 +91,12 @@ def test_somebody_may_be_named() -> None:
     made = planned(
         primary(), DEAD, below("b"), below("c"), kind=RecoveryKind.FORCED_TAKEOVER, target=key("c")
     )  # fmt: skip
-    assert (made.chosen, made.refusal) == (key("c"), None)
+    assert (made.successor, made.refusal) == (key("c"), None)
 
 
 def test_without_a_person_nobody_is_promoted_but_it_is_told_who_could_be() -> None:
     made = planned(primary(), DEAD, below("b"), below("c", reading=UNREADABLE))
-    assert made.chosen is None
+    assert made.successor is None
     assert "further below, b:3306 could be promoted; if p:3306 is dead" in made.refusal_reason
     assert "`primacy failover` promotes one of them" in made.refusal_reason
 
@@ -104,5 +104,5 @@ def test_without_a_person_nobody_is_promoted_but_it_is_told_who_could_be() -> No
 def test_dead_replica_that_comes_back_in_the_middle_takes_no_part_any_more() -> None:
     back = replace(DEAD, reading=READ)
     made = plan_failover(Situation(snapshot(primary(), back, below("b")), P, NOW, between=frozenset({key("a")})))
-    assert made.chosen == key("b")
+    assert made.successor == key("b")
     assert "was dead when this recovery began" in entry(made, "a").reason

@@ -35,7 +35,7 @@ from tests.support.recovery.topologies import (
     uuid,
 )
 
-TO_A: Final = Terms(target=key("a"))
+TO_A: Final = Terms(successor=key("a"))
 
 
 def healthy(name: str, received: int = 100, **facts: Any) -> Instance:
@@ -471,5 +471,5 @@ def test_co_primaries_exchange_their_roles_and_keep_their_channels() -> None:
 
 
 def test_co_primary_is_replaced_only_by_its_passive_partner() -> None:
-    assert "has the co-primary a:3306" in run(pair(), Terms(target=key("b"))).error
+    assert "has the co-primary a:3306" in run(pair(), Terms(successor=key("b"))).error
     assert "may take writes too" in run(pair(read_only=False, super_read_only=False)).error

@@ -43,9 +43,9 @@ VETOES = [
 def test_what_cancels_a_promotion(facts: dict[str, Any], policy: dict[str, Any], refusal: Refusal | None) -> None:
     made = planned(primary(), replica("a", **facts), policy=PlanningPolicy(**policy))
     if refusal is None:
-        assert (made.chosen, made.refusal) == (key("a"), None)
+        assert (made.successor, made.refusal) == (key("a"), None)
         return
-    assert (made.chosen, made.refusal, made.steps) == (None, PlanRefusal.VETO, ())
+    assert (made.successor, made.refusal, made.steps) == (None, PlanRefusal.VETO, ())
     weighed = entry(made, "a")
     assert (weighed.verdict, weighed.refusal, weighed.rank) == (CandidateVerdict.REFUSED, refusal, 0)
     assert next(iter(policy)).split("_")[0] in made.refusal_reason, "names the setting"
@@ -64,16 +64,16 @@ LAGS = [
 @pytest.mark.parametrize(("facts", "promoted"), LAGS)
 def test_time_since_the_primary_failed_is_no_lag(facts: dict[str, Any], promoted: bool) -> None:
     late, policy = replica("a", reading=LATER, **facts), PlanningPolicy(fail_promotion_on_lag=MINUTE)
-    assert (planned(primary(), late, policy=policy).chosen is not None) is promoted
+    assert (planned(primary(), late, policy=policy).successor is not None) is promoted
     forced = planned(primary(), late, policy=policy, kind=RecoveryKind.FORCED_FAILOVER)
-    assert forced.chosen == key("a"), "a failover that a person forces waits for the replica"
+    assert forced.successor == key("a"), "a failover that a person forces waits for the replica"
 
 
 def test_proven_loss_of_nothing_satisfies_every_durability() -> None:
     servers = (primary(semi_sync=SEMI_SYNC), replica("a", 110, semi_sync=ACKER), replica("b", 100, semi_sync=ACKER))
     for durability in LossRule:
         made = planned(*servers, policy=PlanningPolicy(loss_rule=durability))
-        assert (made.chosen, made.loss.state) == (key("a"), LossState.PROVEN_NONE)
+        assert (made.successor, made.loss.state) == (key("a"), LossState.PROVEN_NONE)
 
 
 def test_hosts_are_ignored_by_address_or_by_pattern() -> None:

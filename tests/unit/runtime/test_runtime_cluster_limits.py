@@ -29,8 +29,8 @@ CLUSTERS = {"db1:3306": "shop1", "shop1": "shop1", "db9:3306": "billing", "billi
 @pytest.mark.parametrize(
     ("service", "request_", "names"),
     [
-        ("recovery", recovery_pb2.StartSwitchoverRequest(cluster="shop1", target=DB2), {"shop1", "db2:3306"}),
-        ("recovery", policy_pb2.AcknowledgeRequest(cluster="shop1", comment="x"), {"shop1"}),
+        ("recovery", recovery_pb2.StartSwitchoverRequest(cluster="shop1", successor=DB2), {"shop1", "db2:3306"}),
+        ("recovery", policy_pb2.AcknowledgeRequest(cluster="shop1", reason="x"), {"shop1"}),
         ("recovery", policy_pb2.AcknowledgeRequest(cluster="shop1", recovery_id="r"), set()),
         ("recovery", policy_pb2.AcknowledgeRequest(cluster="shop1", all=True), set()),
         ("recovery", recovery_pb2.CancelRecoveryRequest(recovery_id="r"), set()),
@@ -92,10 +92,10 @@ async def theirs() -> AsyncIterator[recovery_pb2_grpc.RecoveryServiceAsyncStub]:
 
 @needs_root
 async def test_operator_of_some_clusters_changes_no_other(theirs: recovery_pb2_grpc.RecoveryServiceAsyncStub) -> None:
-    await theirs.StartSwitchover(recovery_pb2.StartSwitchoverRequest(cluster="shop1", target=DB1))
+    await theirs.StartSwitchover(recovery_pb2.StartSwitchoverRequest(cluster="shop1", successor=DB1))
     for request, says in (
         (recovery_pb2.StartSwitchoverRequest(cluster="billing"), "belongs to the cluster billing"),
-        (recovery_pb2.StartSwitchoverRequest(cluster="shop1", target=DB2), "db2:3306"),
+        (recovery_pb2.StartSwitchoverRequest(cluster="shop1", successor=DB2), "db2:3306"),
         (recovery_pb2.StartSwitchoverRequest(), "names no cluster"),
     ):
         with pytest.raises(grpc.aio.AioRpcError, match=says) as error:

@@ -106,7 +106,7 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
 
 def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str, view: ClusterView) -> Seen:
     text, former, answers = str(lost), server.key, server.reading.last_check_valid
-    noted = f"`primacy acknowledge {former} --comment WHY`"
+    noted = f"`primacy acknowledge {former} --reason WHY`"
     if export:
         remedy = f"write the missing data again from the export that `primacy recoveries {export}` names, then {noted}"
     elif not answers:
@@ -133,7 +133,7 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         else:
             first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
             first += " the loss"
-        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --comment WHY`, and rebuild what differs"
+        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --reason WHY`, and rebuild what differs"
         yield Seen(server.key, text, remedy, rewind.gtid_set)
 
 

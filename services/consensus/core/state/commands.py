@@ -303,7 +303,7 @@ class AcknowledgeRecoveries(LogCommand, frozen=True):
     """Acknowledge recoveries, so that they block no others, by id, cluster or instance; all empty = every one."""
 
     owner: str
-    comment: str
+    reason: str
     recovery_id: str = ""
     cluster_id: str = ""
     failed_instance: str = ""

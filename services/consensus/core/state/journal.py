@@ -242,7 +242,7 @@ class Journal:
         """Acknowledge recoveries; return how many were not acknowledged before."""
         if command.recovery_id and command.recovery_id not in self._recoveries:
             return (), RecoveryUnknown(command.recovery_id)
-        acknowledgement = Acknowledgement(command.owner, command.comment, index, now_ms)
+        acknowledgement = Acknowledgement(command.owner, command.reason, index, now_ms)
         # Sorted, because the order in memory differs after a restart, and digests depend on the order of changes (A4).
         recoveries = [
             recovery for recovery in self.all() if recovery.acknowledgement is None and _is_selected(recovery, command)

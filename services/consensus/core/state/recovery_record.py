@@ -59,7 +59,7 @@ class Acknowledgement(Record, frozen=True):
     """An operator has acknowledged a recovery at `write_ms` (T4): it no longer blocks others."""
 
     owner: str
-    comment: str
+    reason: str
     log_index: int
     write_ms: int
 

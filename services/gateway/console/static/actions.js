@@ -161,16 +161,16 @@ function progress(action) {
 }
 
 function fromRecoveryPlan({ plan }) {
-  const { refusal: code, refusalReason, chosen, loss, steps, lostReplicas } = plan;
+  const { refusal: code, refusalReason, successor, loss, steps, lostReplicas } = plan;
   return {
     refusal: code,
     reason: refusalReason,
-    chosen,
+    successor,
     steps,
     candidates: plan.candidates,
     loss: !code && loss,
     facts: [
-      ['New primary', shorten(chosen)],
+      ['New primary', shorten(successor)],
       ['Will not follow', lostReplicas?.join(', ')],
     ],
   };
@@ -190,18 +190,18 @@ const recovery = (method, title, verb, request, more = {}) =>
     isRecorded: true,
     cluster: clusterId(request.cluster),
     plan: async (expected) => fromRecoveryPlan(await call(method, { ...request, ...expected, validate_only: true })),
-    run: (given, _, { chosen }) => call(method, { ...request, ...given, expected_target: chosen, owner: operator() }),
+    run: (given, _, { successor }) => call(method, { ...request, ...given, expected_successor: successor, owner: operator() }),
     ...more,
   });
 
-export const switchover = (cluster, alias, target) =>
-  recovery('RecoveryService/StartSwitchover', target ? `Make ${target} the primary of ${alias}` : `Switchover of ${alias}`, 'Start the switchover', {
+export const switchover = (cluster, alias, successor) =>
+  recovery('RecoveryService/StartSwitchover', successor ? `Make ${successor} the primary of ${alias}` : `Switchover of ${alias}`, 'Start the switchover', {
     cluster,
-    ...(target ? { target } : { choose_target: true }),
+    ...(successor ? { successor } : { choose_successor: true }),
   });
 
-export const failover = (cluster, alias, target) =>
-  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, target }, {
+export const failover = (cluster, alias, successor) =>
+  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, successor }, {
     isRisky: true,
     text: 'It ignores downtimes and anti-flapping. If the primary is healthy, use a switchover: that loses nothing.',
   });
@@ -229,7 +229,7 @@ export function acknowledge(which) {
     title: record ? `Acknowledge: ${sentence(record)}` : 'Acknowledge recoveries',
     text: 'An acknowledged recovery no longer blocks others. A failover that it has blocked starts at once.',
     verb: 'Acknowledge',
-    run: ({ reason }) => call('RecoveryService/Acknowledge', { ...which, owner: operator(), comment: reason }),
+    run: ({ reason }) => call('RecoveryService/Acknowledge', { ...which, owner: operator(), reason }),
   });
 }
 

@@ -234,13 +234,13 @@ const version = (servers) =>
 /** Return the result of the last dry run of a failover. It is the only statement of this page about the loss. */
 function rehearsal({ health, primary, running, loss: outlook }) {
   if (!primary || running) return null;
-  const { candidate, expectedOutage, loss } = health?.rehearsal ?? {};
+  const { successor, expectedOutage, loss } = health?.rehearsal ?? {};
   const isReady = conditionOf(health, 'failover_ready').status === 'true';
   return h(
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
-    candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(candidate)), ' would take over.', expectedOutage && ` The last failover took ${span(duration(expectedOutage))}.`),
+    successor && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(successor)), ' would take over.', expectedOutage && ` The last failover took ${span(duration(expectedOutage))}.`),
     lossNotice(loss),
     lastPromotion(health),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),

@@ -215,8 +215,8 @@ export const kindWords = (recovery) =>
 
 /** Return what a recovery did or does, in a sentence. */
 export function sentence(recovery) {
-  const { failed, successor, target } = recovery;
-  const to = successor ?? target;
+  const { failed, successor, source } = recovery;
+  const to = successor ?? source;
   if (!to || to === failed) return `${kindWords(recovery)}: ${shorten(failed)}`;
   return `${kindWords(recovery)}: ${shorten(failed)} → ${shorten(to)}`;
 }

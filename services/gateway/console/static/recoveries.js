@@ -155,7 +155,7 @@ export function recoveryView(id) {
       ['Run by', recovery.node],
       ['Epoch', Number(recovery.epoch) > 0 && recovery.epoch],
       ['Trace', traceOf(recovery)],
-      ['Acknowledged', recovery.acknowledgement && [recovery.acknowledgement.owner, recovery.acknowledgement.comment].filter(Boolean).join(': ')],
+      ['Acknowledged', recovery.acknowledgement && [recovery.acknowledgement.owner, recovery.acknowledgement.reason].filter(Boolean).join(': ')],
     ),
     candidates(recovery.candidates ?? []),
     h('h2', null, 'Step by step'),

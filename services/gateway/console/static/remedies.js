@@ -8,7 +8,7 @@ import { href, prose } from './show.js';
 const SERVER = String.raw`(\S+:\d+)`;
 const NAME = String.raw`([^\s-]\S*)`;
 /** The dialog asks for the reason. */
-const IMPLIED = / --(?:reason|comment) (?:"[^"]*"|\S+)/g;
+const IMPLIED = / --reason (?:"[^"]*"|\S+)/g;
 
 const open = (...parts) => () => location.assign(href(...parts));
 

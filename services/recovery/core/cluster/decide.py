@@ -275,7 +275,7 @@ def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
             yield rejoin
             obstacle = _obstacle(members, rejoin)
             may_rejoin = (
-                obstacle is None or obstacle.plan is None or obstacle.plan.refusal is PlanRefusal.TARGET_LAGGING
+                obstacle is None or obstacle.plan is None or obstacle.plan.refusal is PlanRefusal.SUCCESSOR_LAGGING
             )
         if not may_rejoin and policy.rejoin_automatically and policy.rebuild_automatically:
             rebuilds.append(members.action(Row.REBUILD, RecoveryKind.REBUILD, server.key, reason, primary.key))
@@ -313,7 +313,7 @@ def _obstacle(members: Members, action: Action) -> _Obstacle | None:
     if action.is_fence or (action.kind is not None and action.kind.reconciles):  # Nothing refuses these.
         return None
     plan = members.state.plan(action)
-    if plan.chosen is not None and (action.row is not Row.ADOPT or plan.chosen == action.target):
+    if plan.successor is not None and (action.row is not Row.ADOPT or plan.successor == action.target):
         return None
     return _Obstacle(blocked_by(action.finding, remedies.of_refusal(action, plan)), plan)
 

@@ -20,7 +20,7 @@ from services.recovery.core.safety.loss import with_actual_loss
 HEALTHY_FOR: Final = timedelta(minutes=1)
 MOST_PER_HOUR: Final = 3
 """Automatic promotions. A cluster that needs more has a problem that failovers do not solve."""
-COMMENT: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
+HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
 
 
 def healed_promotions(

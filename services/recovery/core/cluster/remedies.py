@@ -112,6 +112,6 @@ def advice(plan: Plan | None) -> str:
     """Return what the mode `advise` adds to a blocker; None: no recovery exists."""
     if plan is None:
         return "and no recovery exists for it"
-    if plan.chosen is None:
+    if plan.successor is None:
         return f"the recovery is also impossible at the moment: {plan.refusal_reason}"
-    return f"planned: {plan.kind.value} to {plan.chosen}, loss {plan.loss.state.value}"
+    return f"planned: {plan.kind.value} to {plan.successor}, loss {plan.loss.state.value}"

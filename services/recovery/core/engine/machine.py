@@ -557,7 +557,7 @@ class RecoveryMachine:
         recovery, known = self.recovery, self.run.snapshot
         cluster = known.clusters.get(recovery.cluster_id)
         has_successor = recovery.state is RecoveryState.RUNNING or recovery.state.promoted
-        successor = (recovery.successor or recovery.target) if has_successor else None
+        successor = (recovery.successor or recovery.requested_successor) if has_successor else None
         primary = cluster.primary if cluster is not None and recovery.kind.about_replica else recovery.failed
         return HookFacts(
             replace(recovery, successor=successor),
@@ -607,7 +607,7 @@ class RecoveryMachine:
             return is_promoted or (bool(fences) and PROCEDURES[recovery.kind] is failover and not recovery.error)
         takes_part = any(step.instance == server.key and step not in fences for step in recovery.steps)
         may_be_chosen = recovery.failed in server.sources and not is_promoted
-        return not (takes_part or may_be_chosen or server.key in (recovery.successor, recovery.target))
+        return not (takes_part or may_be_chosen or server.key in (recovery.successor, recovery.requested_successor))
 
     def _correct_loss(self, step: Step) -> None:
         """Replace the expected loss by the actual one, once the old primary is fenced and the new one verified."""

@@ -207,7 +207,7 @@ def _automation_problems(
         yield not_ready("recoveries-off", evidence, "`primacy setting set recoveries on --reason …`")
     if paused_until is not None:
         evidence = f"after too many automatic recoveries, further ones are paused until {moment(paused_until)}"
-        yield not_ready("brake", evidence, "check them, then run `primacy acknowledge --all --comment …`")
+        yield not_ready("brake", evidence, "check them, then run `primacy acknowledge --all --reason …`")
     if not any(report.holds_lease for report in view.reports):
         evidence = "no node is known to hold the lease that a recovery needs"
         yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)

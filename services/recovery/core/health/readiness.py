@@ -98,7 +98,7 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
     situation = replace(situation, kind=kind_if_dead(situation), now=now, automatic=True)
 
     crash = plan(situation, side_effects)
-    if crash.chosen is None:
+    if crash.successor is None:
         remedy = f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica"
         evidence = f"a failover would be refused: {crash.refusal_reason}"
         return DryRun(None, not_ready("failover-refused", evidence, remedy, primary))
@@ -113,7 +113,7 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
 def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, known: WorstCases | None) -> WorstCases:
     cluster = ReplicaSet.of(situation)
     inputs = (
-        (crash.chosen, crash.lost_replicas, crash.loss.state, cluster.failed.semi_sync.clients),
+        (crash.successor, crash.lost_replicas, crash.loss.state, cluster.failed.semi_sync.clients),
         {candidate.instance: candidate.refusal for candidate in crash.candidates},
         [(replica.purged_gtid_set, replica.fails_writes, cluster.is_slow(replica)) for replica in cluster.replicas],
     )
@@ -127,7 +127,7 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # It differs from a crash only in the loss.
         return None
     silence = plan(situation, side_effects, until_writable=True, hangs=True)
-    if silence.chosen is not None:
+    if silence.successor is not None:
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced: {silence.refusal_reason}"
     remedy = "set a strict durability, require a fence by a hook, or relax the loss rule"
@@ -148,7 +148,7 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
         is_excused = replica.downtime or replica.reading.has_failed
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
-            evidence = f"a failover to {failover.chosen} would leave {replica.key} without a source: {why}"
+            evidence = f"a failover to {failover.successor} would leave {replica.key} without a source: {why}"
             reason, remedy = _REASONS[Harm.REPLICA_LOST]
             yield not_ready(reason, evidence, remedy.format(primary=failover.failed), replica.key)
 
@@ -184,7 +184,9 @@ def failover_ready(
         problems += _broken_promises(dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
         problems += _lost_replicas(dry_run.plan, members)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
-        proof = f"a dry run promotes {dry_run.plan.chosen}" + (f"; {lost} could not replicate from it" if lost else "")
+        proof = f"a dry run promotes {dry_run.plan.successor}" + (
+            f"; {lost} could not replicate from it" if lost else ""
+        )
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
             problems = [_despite_drain(cause, server.key, server.downtime.owner) for cause in problems]

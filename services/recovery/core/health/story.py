@@ -291,8 +291,8 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Statement:
 
 def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Statement]:
     ready = next(condition for condition in health.conditions if condition.type == Condition.TYPE_FAILOVER_READY)
-    if ready.status == Condition.STATUS_TRUE and health.rehearsal.candidate:
+    if ready.status == Condition.STATUS_TRUE and health.rehearsal.successor:
         is_lossless = health.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
-        candidate = facts.name(InstanceKey.parse(health.rehearsal.candidate))
+        candidate = facts.name(InstanceKey.parse(health.rehearsal.successor))
         loss = "lose nothing" if is_lossless else "may lose the last writes"
         yield _Statement("", f"A failover now would promote {candidate}, and {loss}")

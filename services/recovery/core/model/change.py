@@ -47,7 +47,7 @@ class ChangeRefusal(enum.Enum):
     CHANNEL_NOT_NAMED = "channel_not_named"
     NOTHING_TO_DO = "nothing_to_do"
     SAME_INSTANCE = "same_instance"
-    TARGET_IS_DESCENDANT = "target_is_descendant"
+    SOURCE_IS_DESCENDANT = "source_is_descendant"
     CANNOT_REPLICATE_FROM = "cannot_replicate_from"
     PURGED = "purged"
     ERRANT_GTID = "errant_gtid"

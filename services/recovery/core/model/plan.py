@@ -137,12 +137,12 @@ class PlanRefusal(enum.Enum):
     PRIMARY_NOT_FOUND = "primary_not_found"
     PRIMARY_NOT_UNIQUE = "primary_not_unique"
     NO_REPLICAS = "no_replicas"
-    TARGET_NOT_INDICATED = "target_not_indicated"
-    TARGET_NOT_DIRECT_REPLICA = "target_not_direct_replica"
-    TARGET_NOT_DEDUCIBLE = "target_not_deducible"
-    TARGET_BANNED = "target_banned"
-    TARGET_LAGGING = "target_lagging"
-    TARGET_NOT_PROMOTABLE = "target_not_promotable"
+    SUCCESSOR_NOT_INDICATED = "successor_not_indicated"
+    SUCCESSOR_NOT_DIRECT_REPLICA = "successor_not_direct_replica"
+    SUCCESSOR_NOT_DEDUCIBLE = "successor_not_deducible"
+    SUCCESSOR_BANNED = "successor_banned"
+    SUCCESSOR_LAGGING = "successor_lagging"
+    SUCCESSOR_NOT_PROMOTABLE = "successor_not_promotable"
     SIBLINGS_NOT_RELOCATED = "siblings_not_relocated"
     VETO = "veto"
     OTHER_CO_PRIMARY_NOT_PROMOTED = "other_co_primary_not_promoted"
@@ -154,7 +154,7 @@ class PlanRefusal(enum.Enum):
     QUARANTINED = "quarantined"
     NO_DONOR = "no_donor"
     NOT_SUPPORTED = "not_supported"
-    TARGET_SOURCE_MISMATCH = "target_source_mismatch"
+    SUCCESSOR_SOURCE_MISMATCH = "successor_source_mismatch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +167,7 @@ class Plan:
 
     cluster_id: str
     failed: InstanceKey
-    chosen: InstanceKey | None
+    successor: InstanceKey | None
     candidates: tuple[PromotionCandidate, ...]
     steps: tuple[Step, ...]
     loss: Loss
@@ -182,4 +182,4 @@ class Plan:
     @property
     def drained(self) -> InstanceKey | None:
         """The replica that applies its relay log first: the catch-up source, unless that is lost and only a donor."""
-        return self.chosen if self.interim in (None, *self.lost_replicas) else self.interim
+        return self.successor if self.interim in (None, *self.lost_replicas) else self.interim

@@ -45,7 +45,7 @@ class Drill:
     owner: str
     next_time: datetime | None
     weekly: bool = False
-    target: InstanceKey | None = None
+    successor: InstanceKey | None = None
     last_time: datetime | None = None
     problem: str = ""
 

@@ -77,7 +77,7 @@ class Acknowledgement:
     """The acknowledgement of a recovery, which then no longer blocks others."""
 
     owner: str
-    comment: str
+    reason: str
     time: datetime
 
 
@@ -86,7 +86,7 @@ class Precondition:
     """What the caller of a request saw: the epoch of the cluster, and the new primary of a plan; None = not named."""
 
     epoch: int | None = None
-    target: InstanceKey | None = None
+    successor: InstanceKey | None = None
 
 
 UNCONDITIONAL: Final = Precondition()
@@ -96,8 +96,8 @@ UNCONDITIONAL: Final = Precondition()
 class Terms:
     """The options of a requested recovery. Fields as in `recovery.proto`."""
 
-    target: InstanceKey | None = None
-    choose_target: bool = False
+    successor: InstanceKey | None = None
+    choose_successor: bool = False
     start_replication: bool = True
     catch_up_timeout: timedelta | None = None
     reason: str = ""
@@ -192,15 +192,15 @@ class Recovery:
         if self.write_block is not None:
             return self.stall or self.write_block
         promote, end = self.last_step(StepKind.PROMOTE), self.promotion_time
-        is_adopted = self.target is not None and self.started_by == AUTOMATIC
+        is_adopted = self.requested_successor is not None and self.started_by == AUTOMATIC
         if promote is None or promote.elapsed is None or end is None or self.start_time is None or is_adopted:
             return None
         waited = sum((timing.elapsed for timing in self.phases if timing.phase in ("confirm", "decide")), timedelta())
         return end - min(self.start_time - waited, self.failure_time or end)
 
     @property
-    def target(self) -> InstanceKey | None:
-        return self.terms.target if self.terms is not None else None
+    def requested_successor(self) -> InstanceKey | None:
+        return self.terms.successor if self.terms is not None else None
 
     @property
     def time_without_writes(self) -> timedelta | None:

@@ -43,12 +43,12 @@ _CAUGHT_UP: Final = timedelta(seconds=2)
 
 @dataclass(frozen=True, slots=True)
 class DrainTerms:
-    """The options of a drain; `target` is the new primary, None = the best replica."""
+    """The options of a drain; `successor` is the new primary, None = the best replica."""
 
     owner: str
     reason: str
     downtime: timedelta = DEFAULT_DOWNTIME
-    target: InstanceKey | None = None
+    successor: InstanceKey | None = None
 
 
 # Out of service.
@@ -58,7 +58,7 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
     """Return the next move that takes servers of one cluster out of service."""
     servers, end_time = [place.server(endpoint) for endpoint in endpoints], place.now + terms.downtime
     if new := [server for server in servers if place.drain_of(server.key) is None]:
-        plan_drain(place, [server.key for server in new], terms.target)
+        plan_drain(place, [server.key for server in new], terms.successor)
         entries = (_entry(place, server, endpoints, terms) for server in new)
         return Store(place.work.with_drained(*entries), tuple(f"{server.key} is being drained" for server in new))
 
@@ -76,7 +76,7 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
     return next(_in_use(place, drains), None)
 
 
-def plan_drain(place: Workplace, keys: Collection[InstanceKey], target: InstanceKey | None) -> list[str]:
+def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
     """Return the effects of draining further servers."""
     primary, leaving = place.primary, {*place.situation.policy.drained, *keys}
     if primary.group is not None:
@@ -87,7 +87,7 @@ def plan_drain(place: Workplace, keys: Collection[InstanceKey], target: Instance
     effects = []
     for server in map(place.server, keys):
         if server.key == primary.key:
-            effects.append(f"a switchover replaces {primary.key} with {_successor(place, leaving, target)}")
+            effects.append(f"a switchover replaces {primary.key} with {_successor(place, leaving, successor)}")
         elif server.reading.last_check_valid and (shortage := _shortage(place, primary, leaving)):
             raise WorkRefused(f"{server.key} cannot be drained: {shortage}")
         effects += (f"{replica.key} gets another source" for replica in _served_by(place, server, keys))
@@ -119,12 +119,12 @@ def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Mov
     try:
         if attempt is not None and not attempt.state.promoted:
             raise WorkRefused(f"{entry.endpoint} stays the primary, because the switchover failed: {attempt.error}")
-        target = _successor(place, place.situation.policy.drained, terms.target)
+        successor = _successor(place, place.situation.policy.drained, terms.successor)
     except WorkRefused as refusal:
         return Store(place.work.without_drained(entry.endpoint), refusal=str(refusal))
     if attempt is not None or not entry.recovery_id:  # A failover may have returned the role.
         return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
-    return Switchover(target, entry)
+    return Switchover(successor, entry)
 
 
 def _successor(place: Workplace, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:
@@ -132,14 +132,14 @@ def _successor(place: Workplace, leaving: Collection[InstanceKey], named: Instan
     policy = replace(place.situation.policy, drained=frozenset(leaving))
     situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, policy=policy, any_target=True)
     reasons = []
-    for target in [place.server(named).key] if named else [None, *(replica.key for replica in situation.replicas)]:
-        plan = plan_switchover(replace(situation, target=target))
-        if plan.refusal is not None or plan.chosen is None:
+    for successor in [place.server(named).key] if named else [None, *(replica.key for replica in situation.replicas)]:
+        plan = plan_switchover(replace(situation, target=successor))
+        if plan.refusal is not None or plan.successor is None:
             reasons.append(plan.refusal_reason)
-        elif shortage := _shortage(place, place.server(plan.chosen), {*leaving, *plan.lost_replicas}):
+        elif shortage := _shortage(place, place.server(plan.successor), {*leaving, *plan.lost_replicas}):
             reasons.append(shortage)
         else:
-            return plan.chosen
+            return plan.successor
     raise WorkRefused(f"{place.primary.key} is the primary, and cannot be drained: {reasons[0]}")
 
 

@@ -82,7 +82,7 @@ class Store:
 class Switchover:
     """Start a switchover with this ID."""
 
-    target: InstanceKey
+    successor: InstanceKey
     drain: DrainedServer
 
 

@@ -90,7 +90,7 @@ def begin(place: Workplace, terms: RollTerms) -> Store:
         raise WorkRefused(f"{name} has no server in service" + (f" in the site {terms.site}" if terms.site else ""))
     _require_health(place)
     for key in keys:  # A roll that cannot end must not begin.
-        plan_drain(place, [key], terms.drain.target)
+        plan_drain(place, [key], terms.drain.successor)
     effects = [f"{key} is left out: it is drained, or down in a downtime" for key in excused]
     effects.append(f"order: {_names(keys)}" + (", after a switchover" if place.primary.key in keys else ""))
     state = Roll(terms.task, terms.client_id, terms.drain.owner, terms.drain.reason, place.now, keys)

@@ -117,8 +117,8 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
 
         # 2. A replica that an operator has promoted is the only candidate. All other servers are read-only.
         plan = plan_adoption(_situation(run, setbacks))
-        yield from stop_other_writers(run, besides=plan.chosen if plan else None)
-        require_single_writer(run, plan.chosen if plan else None)
+        yield from stop_other_writers(run, besides=plan.successor if plan else None)
+        require_single_writer(run, plan.successor if plan else None)
 
         # 3. Fetch the last transactions from a primary that was fenced by SQL, or from the agent of an ended one.
         if plan is None and run.situation().fenced is not None:
@@ -129,7 +129,7 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         # 4. Choose, and state the loss. Policy may refuse it.
         plan = plan or plan_promotion(_situation(run, setbacks))
         _require_no_needless_loss(run, plan, setbacks)
-        take_choice(run, plan if plan.chosen else replace(plan, refusal_reason=f"{setbacks}{plan.refusal_reason}"))
+        take_choice(run, plan if plan.successor else replace(plan, refusal_reason=f"{setbacks}{plan.refusal_reason}"))
 
         # 5. Let the candidate apply everything, and make it writable.
         promoted = yield from _promote(run, setbacks)
@@ -157,13 +157,13 @@ def _fence_and_freeze(run: Run, setbacks: Setbacks) -> Procedure[None]:
         hold = FENCERS_HOLD if run.policy.fence_required or run.has_agent else None
         steps.insert(0, replace(fence_step(primary), hold=hold))
         # A primary that hangs may continue, which is better than no primary.
-        kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, setbacks).chosen)
+        kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, setbacks).successor)
     yield Together(steps, kills=kills, can_do_without=lambda: _can_promote(run, setbacks))
 
 
 def _can_promote(run: Run, setbacks: Setbacks) -> bool:
     """Return whether policy allows a promotion with what is known now."""
-    return plan_promotion(_situation(run, setbacks)).chosen is not None
+    return plan_promotion(_situation(run, setbacks)).successor is not None
 
 
 def _plan_ignoring_loss(run: Run, setbacks: Setbacks) -> Plan:
@@ -237,7 +237,7 @@ def _require_no_needless_loss(run: Run, plan: Plan, setbacks: Setbacks) -> None:
         and (str(setbacks) or not run.situation().is_forced)
     ):
         raise Abort(
-            f"{setbacks}{plan.chosen} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
+            f"{setbacks}{plan.successor} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
         )
 
 
@@ -378,7 +378,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
         return None
     reason = "it was promoted by an operator, and lacks no transaction of a reachable server"
     plan = _promotion(situation, choice, adopted, reason)
-    return None if plan.chosen is None else plan
+    return None if plan.successor is None else plan
 
 
 def _to_target(situation: Situation, choice: Choice, best: Outcome, target: InstanceKey) -> Plan:
@@ -386,19 +386,19 @@ def _to_target(situation: Situation, choice: Choice, best: Outcome, target: Inst
     named = next((replica for replica in situation.replicas if replica.key == target), None)
     if named is None:
         reason = why_no_target(situation, target)
-        return refused(situation, explain(choice, best), PlanRefusal.TARGET_NOT_DIRECT_REPLICA, reason)
+        return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
     if banned := why_banned(named, situation.policy):
         reason = f"{target} is never promoted: {banned[1]}"
-        return refused(situation, explain(choice, best), PlanRefusal.TARGET_BANNED, reason)
+        return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_BANNED, reason)
     wanted = outcome(choice.cluster, named)
     obstacle = _why_not_instead(choice, wanted, best)
     if not obstacle:
         return _promotion(situation, choice, wanted, "it was named")
     plan = _promotion(situation, choice, best)
-    if plan.chosen is None:
+    if plan.successor is None:
         return plan
-    reason = f"{target} cannot be promoted: {obstacle}; {plan.chosen} is promoted instead"
-    return replace(plan, refusal=PlanRefusal.TARGET_NOT_PROMOTABLE, refusal_reason=reason)
+    reason = f"{target} cannot be promoted: {obstacle}; {plan.successor} is promoted instead"
+    return replace(plan, refusal=PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, refusal_reason=reason)
 
 
 def _why_not_instead(choice: Choice, wanted: Outcome, best: Outcome) -> str:
@@ -528,7 +528,7 @@ def why_not_forced(situation: Situation) -> Obstacle | None:
     if obstacle is not None or situation.kind is not RecoveryKind.FORCED_TAKEOVER:
         return obstacle
     if situation.target is None:
-        return PlanRefusal.TARGET_NOT_INDICATED, "name the replica to promote"
+        return PlanRefusal.SUCCESSOR_NOT_INDICATED, "name the replica to promote"
     if situation.primary.read_only:
         return PlanRefusal.PRIMARY_READ_ONLY, f"{situation.failed} is already read-only"
     return None

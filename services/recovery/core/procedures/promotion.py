@@ -75,14 +75,14 @@ def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
 def take_choice(run: Run, plan: Plan) -> None:
     """Record which replica is promoted and why, or abort if the plan is a refusal."""
     run.update(
-        successor=plan.chosen,
-        successor_server_uuid=run.server(plan.chosen).server_uuid if plan.chosen else "",
+        successor=plan.successor,
+        successor_server_uuid=run.server(plan.successor).server_uuid if plan.successor else "",
         interim=plan.interim,
         loss=plan.loss,
         lost_replicas=plan.lost_replicas,
     )
     reasons = {candidate.instance: candidate.reason for candidate in run.decide(plan).candidates}
-    run.record_choice(plan.chosen, reasons[run.successor.key])
+    run.record_choice(plan.successor, reasons[run.successor.key])
 
 
 def promotion_step(run: Run, old_primary: Instance) -> Step:
@@ -238,10 +238,10 @@ def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
     recovery = run.recovery
     if verified.reading is not None and not verified.reading.writable:
         return RecoveryState.FAILED, f"{recovery.successor} was promoted, but accepts no writes: {verified.error}"
-    if recovery.target not in (None, recovery.successor):
+    if recovery.requested_successor not in (None, recovery.successor):
         return (
             RecoveryState.OTHER_PROMOTED,
-            f"{recovery.target} was requested, but {recovery.successor} was promoted instead",
+            f"{recovery.requested_successor} was requested, but {recovery.successor} was promoted instead",
         )
     semi_sync = recovery.last_step(StepKind.SEMI_SYNC)
     is_protected = semi_sync is None or semi_sync.state in (StepState.DONE, StepState.SKIPPED)

@@ -46,7 +46,7 @@ def reconcile(run: Run) -> Procedure[None]:
     members = (member for member in run.situation().cluster if not member.reading.has_failed)
     yield Together([Step(0, StepKind.PREFLIGHT, member.key) for member in members])
     plan = run.decide(plan_reconcile(run.situation()))
-    run.update(successor=plan.chosen, loss=plan.loss)
+    run.update(successor=plan.successor, loss=plan.loss)
 
     tried: set[object] = set()
     errors = []

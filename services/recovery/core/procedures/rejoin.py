@@ -92,7 +92,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         if rewound.rewind is not None and rewound.rewind.reused:
             return PlanRefusal.VETO, (
                 f"{rewound.key} has used GTIDs a second time, so no comparison or export finds all rows that only"
-                f" {server.key} has: back it up, then `primacy acknowledge --rewind {rewound.key} --comment WHY`"
+                f" {server.key} has: back it up, then `primacy acknowledge --rewind {rewound.key} --reason WHY`"
             )
     for source in server.sources:
         if only_copy := why_only_copy(server, source, [primary]):
@@ -109,7 +109,7 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
         return PlanRefusal.QUARANTINED, f"{reason}: {rebuild}"
     if extra and not situation.without_imports(extra):
         reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
-        return PlanRefusal.TARGET_LAGGING, f"{reason}; if the import has ended: {rebuild}"
+        return PlanRefusal.SUCCESSOR_LAGGING, f"{reason}; if the import has ended: {rebuild}"
     if extra:
         is_harmless = known is not None and known.harmless and is_same_classification(known, extra)
         seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"

@@ -50,10 +50,10 @@ def relocate(run: Run) -> Procedure[None]:
     while (plan := plan_relocation(_situation(run))).steps:
         run.plan = plan
         candidates |= {candidate.instance: candidate for candidate in plan.candidates}
-        successor = run.recovery.successor if _moved(run) else plan.chosen
+        successor = run.recovery.successor if _moved(run) else plan.successor
         run.update(successor=successor, candidates=tuple(candidates.values()), loss=plan.loss)
-        moves = [replace(step, number=0, source=step.source or plan.chosen) for step in plan.steps]
-        run.record_choice(plan.chosen, "; ".join(f"{step.instance} replicates from {step.source}" for step in moves))
+        moves = [replace(step, number=0, source=step.source or plan.successor) for step in plan.steps]
+        run.record_choice(plan.successor, "; ".join(f"{step.instance} replicates from {step.source}" for step in moves))
         yield Together(moves)
 
     moved, attempts = _moved(run), _newest_repoints(run)

@@ -35,7 +35,7 @@ def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
     plan = plan_writable(run.situation())
     if plan.refusal is PlanRefusal.NOTHING_TO_DO and run.recovery.last_step(kind) is not None:
         return ()
-    run.update(successor=run.decide(plan).chosen, loss=plan.loss)
+    run.update(successor=run.decide(plan).successor, loss=plan.loss)
     return plan.steps
 
 

@@ -176,7 +176,7 @@ def check_place(snapshot: TopologySnapshot, replica: Instance, target: Instance,
         raise Refused(ChangeRefusal.SAME_INSTANCE, f"{replica.key} cannot replicate from itself")
     if replica.key in sources_above(snapshot, target.key):
         raise Refused(
-            ChangeRefusal.TARGET_IS_DESCENDANT,
+            ChangeRefusal.SOURCE_IS_DESCENDANT,
             f"{target.key} replicates from {replica.key}: this would create a replication loop",
         )
     _check_group(replica, target)

@@ -153,8 +153,8 @@ class Run:
         """Return the input of plans and guards; `facts` are further fields."""
         recovery, terms = self.recovery, self.terms
         known: dict[str, Any] = {
-            "target": terms.target,
-            "any_target": terms.choose_target,
+            "target": terms.successor,
+            "any_target": terms.choose_successor,
             "start_replication": terms.start_replication,
             "catch_up_timeout": self.drain_timeout,
             "automatic": recovery.started_by == AUTOMATIC,
@@ -268,7 +268,7 @@ class Run:
         """
         self.plan = plan
         self.update(candidates=plan.candidates)
-        if plan.chosen is None:
+        if plan.successor is None:
             self.record(
                 Step(0, StepKind.CHOOSE, state=StepState.FAILED, start_time=self.now, error=plan.refusal_reason)
             )

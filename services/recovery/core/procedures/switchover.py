@@ -134,12 +134,12 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
     steps = preflight_steps(primary, run.snapshot.direct_replicas(primary.key))
     checks = dict(zip([step.instance for step in steps], (yield Together(steps)), strict=True))
     plan = run.decide(plan_switchover(run.situation()))
-    of_target = checks.get(plan.chosen)
+    of_target = checks.get(plan.successor)
     if not checks[primary.key].done:
         raise Abort(checks[primary.key].error)
     if not isinstance(of_target, PreflightResult):
-        raise Abort(f"{plan.chosen} cannot be promoted: {of_target.error if of_target else 'it was not checked'}")
-    if run.terms.start_replication and plan.chosen not in primary.sources and not of_target.has_account:
+        raise Abort(f"{plan.successor} cannot be promoted: {of_target.error if of_target else 'it was not checked'}")
+    if run.terms.start_replication and plan.successor not in primary.sources and not of_target.has_account:
         raise Abort(
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
             " password file, or ask for a switchover that does not start replication there"
@@ -263,12 +263,12 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
     if situation.target is not None:
         named = tuple(replica for replica in replicas if replica.key == situation.target)
         reason = why_no_target(situation, situation.target)
-        return named, None if named else (PlanRefusal.TARGET_NOT_DIRECT_REPLICA, reason)
+        return named, None if named else (PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
     if len(replicas) == 1:
         return replicas, None
     if not situation.any_target:
         reason = f"{situation.failed} has {len(replicas)} replicas: name one, or let primacy choose the best"
-        return (), (PlanRefusal.TARGET_NOT_INDICATED, reason)
+        return (), (PlanRefusal.SUCCESSOR_NOT_INDICATED, reason)
     best = choice.best and choice.best.candidate.key
     allowed = (
         replica
@@ -278,32 +278,32 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
     )
     targets = tuple(sorted(allowed, key=lambda replica: replica.key != best))
     reason = "no replica can be promoted without losing others"
-    return targets, None if targets else (PlanRefusal.TARGET_NOT_DEDUCIBLE, reason)
+    return targets, None if targets else (PlanRefusal.SUCCESSOR_NOT_DEDUCIBLE, reason)
 
 
 def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
     banned = why_banned(target, situation.policy)
     if banned is not None:
-        return PlanRefusal.TARGET_BANNED, f"{target.key} is never promoted: {banned[1]}"
+        return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is never promoted: {banned[1]}"
     if target.key in situation.policy.drained:
-        return PlanRefusal.TARGET_BANNED, f"{target.key} is drained: `primacy undrain {target.key}`"
+        return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained: `primacy undrain {target.key}`"
     positions = _all_by_position(choice, target)
     broken = why_broken(target, situation.failed, None if positions else choice.cluster.flavor)
     if broken is not None:
         mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.cluster.by_gtid
         remedy = f", as other replicas do: `primacy replication gtid {target.key} on`" if mixed else ""
-        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
     without = why_no_source(target)
     if without is not None and (positions or len(situation.replicas) > 1):
-        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {without[1]}"
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {without[1]}"
     if not target.replicating:
-        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: it does not replicate"
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: it does not replicate"
     mismatch = _why_other_source(situation, target)
     if mismatch:
-        return PlanRefusal.TARGET_SOURCE_MISMATCH, mismatch
+        return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
     if has_filters(target) and choice.cluster.has_unfiltered:
         reason = "its replication filters exclude some changes that other replicas have"
-        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     policy = situation.policy
     if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(_loss(target), policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
@@ -340,11 +340,14 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named
     assert channel is not None
     lag = lag_of(target, situation.failed)
     if lag is None and not applied_all(target, situation.failed):
-        return PlanRefusal.TARGET_LAGGING, f"the lag of {target.key} is not known, and it has not applied its relay log"
+        return (
+            PlanRefusal.SUCCESSOR_LAGGING,
+            f"the lag of {target.key} is not known, and it has not applied its relay log",
+        )
     behind = abs((lag or timedelta()) - channel.sql_delay) if lag is not None else timedelta()
     if behind > limit:
         reason = f"{target.key} lags {behind.total_seconds():g} s, more than {named}"
-        return PlanRefusal.TARGET_LAGGING, f"{reason} ({limit.total_seconds():g} s)"
+        return PlanRefusal.SUCCESSOR_LAGGING, f"{reason} ({limit.total_seconds():g} s)"
     return None
 
 

@@ -205,7 +205,7 @@ def test_record_keeps_the_plan_and_tells_every_fate() -> None:
     kept = recovery_from_proto(message, tuple(done.steps), ())
     assert kept.change == done.change
     told = change_to_proto(done)
-    assert told.change_id == "id"
+    assert told.recovery_id == "id"
     assert [step.kind == recovery_pb2.STEP_KIND_UNDO for step in told.steps] == [True, True, False]
     assert {step.state for step in told.steps} == {recovery_pb2.Step.STATE_DONE}
     assert told.state == told.STATE_PARTLY

@@ -95,7 +95,7 @@ REFUSED = [
     pytest.param([running("a", reading=UNREADABLE), running("b")], ChangeRefusal.UNREACHABLE, id="replica is dead"),
     pytest.param([running("a", channels=()), running("b")], ChangeRefusal.NOT_A_REPLICA, id="no replica"),
     pytest.param([running("a", source=key("b")), running("b")], ChangeRefusal.NOTHING_TO_DO, id="there already"),
-    pytest.param([running("a"), running("b", source=key("a"))], ChangeRefusal.TARGET_IS_DESCENDANT, id="a ring"),
+    pytest.param([running("a"), running("b", source=key("a"))], ChangeRefusal.SOURCE_IS_DESCENDANT, id="a ring"),
     pytest.param([running("a"), running("b", log_bin=False)], ChangeRefusal.CANNOT_REPLICATE_FROM, id="no binlog"),
     pytest.param([running("a"), running("b", version="9.7.0")], ChangeRefusal.CANNOT_REPLICATE_FROM, id="version"),
     pytest.param(
