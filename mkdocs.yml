@@ -40,13 +40,11 @@ nav:
           - how-to/kubernetes.md
           - how-to/migrating-from-orchestrator.md
           - how-to/security.md
-          - how-to/audit.md
           - how-to/sizing.md
       - Configure:
           - how-to/discovery.md
           - how-to/durability.md
           - how-to/policies.md
-          - how-to/registry.md
       - Change servers:
           - how-to/planned-work.md
           - how-to/switchover.md
@@ -81,8 +79,7 @@ nav:
       - concepts/health.md
       - concepts/analysis.md
       - concepts/consensus-proof.md
-      - Simulator: concepts/simulator.md
-      - Random faults: concepts/faults.md
+      - concepts/simulator.md
       - concepts/benchmarks.md
   - Reference:
       - reference/commands.md
@@ -90,6 +87,9 @@ nav:
       - reference/accounts.md
       - reference/api.md
       - reference/http.md
+      - reference/findings.md
+      - reference/metrics.md
       - reference/events.md
+      - reference/orchestrator.md
       - reference/consensus-rules.md
       - reference/compatibility.md

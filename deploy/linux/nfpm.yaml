@@ -28,9 +28,12 @@ contents:
   - {src: "${STAGE}/completion.fish", dst: /usr/share/fish/vendor_completions.d/primacy.fish, expand: true}
   - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/vendor-completions/_primacy, expand: true, packager: deb}
   - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/site-functions/_primacy, expand: true, packager: rpm}
-  # Messages name these pages, as `docs/how-to/….md`.
+  # Messages name pages as `docs/how-to/….md`, and these link to the others.
+  - {src: docs/index.md, dst: /usr/share/doc/primacy/docs/index.md}
+  - {src: docs/tutorials, dst: /usr/share/doc/primacy/docs/tutorials, type: tree}
   - {src: docs/how-to, dst: /usr/share/doc/primacy/docs/how-to, type: tree}
   - {src: docs/concepts, dst: /usr/share/doc/primacy/docs/concepts, type: tree}
+  - {src: "docs/reference/*.md", dst: /usr/share/doc/primacy/docs/reference/}
   - {src: LICENSE, dst: /usr/share/doc/primacy/copyright, packager: deb}
   - {src: LICENSE, dst: /usr/share/licenses/primacy/LICENSE, type: license, packager: rpm}
   # The included OpenSSL trusts the authorities of the system.

@@ -19,7 +19,7 @@ _COMMAND: Final = re.compile(
 
 
 class Violation(enum.StrEnum):
-    """The kinds that `docs/concepts/faults.md` and `docs/concepts/simulator.md` explain."""
+    """The kinds that `docs/concepts/simulator.md` explains."""
 
     FALSE_NO_LOSS = enum.auto()
     LOSS_ABOVE_BOUND = enum.auto()

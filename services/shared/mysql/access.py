@@ -40,7 +40,7 @@ class MysqlAccess(ServiceSettings):
     """Account of a service, and the checks that a server must pass before it gets the password."""
 
     mysql_user: str = "primacy"
-    """Account on the servers; `docs/how-to/install.md` lists its privileges."""
+    """Account on the servers; `docs/reference/accounts.md` lists its privileges."""
     mysql_password_file: Path | None = None
     """File with the password, read at each login; unset: no password."""
     mysql_reader_user: str = ""

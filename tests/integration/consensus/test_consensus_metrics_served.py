@@ -43,7 +43,7 @@ def alerted() -> set[str]:
 
 def documented() -> set[str]:
     """Return the names in the manual's table, prefixed."""
-    text = (REPOSITORY / "docs/how-to/consensus.md").read_text(encoding="utf-8")
+    text = (REPOSITORY / "docs/reference/metrics.md").read_text(encoding="utf-8")
     table = text[text.index("| metric | subject |") :].split("\n\n")[0]
     cells = " ".join(line.split("|")[1] for line in table.splitlines()[2:])
     return {f"{PREFIX}{name}" for name in re.findall(r"`(\w+)[`{]", cells) if not name.startswith("process_")}

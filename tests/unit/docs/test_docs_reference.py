@@ -1,4 +1,4 @@
-"""The generated pages are up to date, and the other pages name only settings that exist."""
+"""The generated pages are up to date, links lead somewhere, and the package has the pages that code names."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import pytest
+import yaml
 
 from docs.reference import wrap
 from docs.reference.accounts import GRANTING_FILES, with_current_grants
@@ -61,3 +62,29 @@ def test_links_lead_somewhere(page: Path) -> None:
 @pytest.mark.parametrize("page", WRITTEN[1:], ids=lambda page: page.name)
 def test_pages_begin_with_their_purpose(page: Path) -> None:
     assert re.match(r"# .+\n\nThis page (explains|lists|shows)", page.read_text(encoding="utf-8"))
+
+
+def pages_named_in(*directories: str) -> set[tuple[str, str]]:
+    """Return each page that the code in these directories names, with its anchor; empty = none."""
+    files = (file for directory in directories for file in (ROOT / directory).rglob("*"))
+    sources = (file for file in files if file.suffix in (".py", ".js", ".lua", ".proto", ".service", ".yaml"))
+    pattern = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+    return {page for source in sources for page in pattern.findall(source.read_text(encoding="utf-8"))}
+
+
+def test_pages_and_anchors_that_code_names_exist() -> None:
+    for page, anchor in pages_named_in("services", "protos/primacy", "deploy", "compose", "benchmarks"):
+        assert (ROOT / page).exists(), page
+        assert not anchor or anchor in anchors_of(ROOT / page), f"{page}#{anchor}"
+
+
+def test_package_contains_the_pages_that_messages_name() -> None:
+    installed: set[Path] = set()
+    for entry in yaml.safe_load((ROOT / "deploy/linux/nfpm.yaml").read_text(encoding="utf-8"))["contents"]:
+        source = entry.get("src", "")
+        if source.startswith("docs/"):
+            assert entry["dst"].startswith(f"/usr/share/doc/primacy/{source.removesuffix('*.md')}")
+            installed |= set(ROOT.glob(f"{source}/*" if entry.get("type") == "tree" else source))
+    named = {ROOT / page for page, _ in pages_named_in("services", "deploy/systemd")}
+    assert ROOT / "docs/how-to/rebuild.md" in named
+    assert named - installed == set()

@@ -148,9 +148,7 @@ def _where_used(judge: Callable[[Subject], Verdict]) -> Callable[[Subject], Verd
 def _unused(subject: Subject) -> Verdict:
     if not subject.is_primary or subject.instance.group is not None or _in_use(subject):
         return None
-    return Fault(
-        "no server of the cluster uses it", remedy="enable it; docs/how-to/policies.md explains what it guarantees"
-    )
+    return Fault("no server of the cluster uses it", remedy="set a durability, see docs/how-to/durability.md")
 
 
 def _name(subject: Subject, part: str) -> str:

@@ -45,7 +45,7 @@ OURS: Final = {
     FailureKind.ACCESS_DENIED: ("it refuses the account of primacy", "correct the account or its password"),
     FailureKind.PRIVILEGE_MISSING: (
         "the account of primacy lacks privileges",
-        "grant the privileges listed in docs/how-to/install.md",
+        "grant the privileges listed in docs/reference/accounts.md",
     ),
     FailureKind.SATURATED: ("it accepts no further connections", "raise max_connections, or end idle sessions"),
     FailureKind.NOT_MYSQL: ("the process on that port is not a MySQL server", "correct the endpoint"),
