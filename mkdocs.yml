@@ -50,6 +50,7 @@ nav:
           - how-to/switchover.md
           - how-to/by-hand.md
           - how-to/upstreams.md
+          - how-to/gtid.md
           - how-to/rebuild.md
           - how-to/changes.md
           - how-to/export.md

@@ -51,6 +51,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "replication": "change:replication",
         "relocate": "change:relocate",
         "errant": "change:errant",
+        "gtid": "change:cluster_gtid",
     },
     "Investigate a problem": {
         "explain": "findings:explain",

@@ -15,7 +15,7 @@ from services.recovery.core import operations as op
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead
@@ -350,6 +350,9 @@ class ModelSession(port.Session):
 
     def next_gtid(self) -> str | None:
         return self._look(lambda server: f"{server.data.server_uuid}:{server.next_number}")
+
+    def gtid_readiness(self) -> GtidReadiness:
+        raise NotImplementedError("the model has no replication without GTIDs")
 
     def disabled_events(self) -> set[tuple[str, str, str]]:
         return set()

@@ -30,9 +30,10 @@ from services.ctl.arguments import (
     parse_span,
 )
 from services.ctl.client import DISCOVERY, RECOVERY, TOPOLOGY, Call, expected_epoch
+from services.ctl.commands.cluster import ClusterArgument
 from services.ctl.commands.export import export
 from services.ctl.commands.findings import list_findings
-from services.ctl.commands.recoveries import Progress
+from services.ctl.commands.recoveries import Progress, follow
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
 from services.ctl.views.plan import change_lines, errant_lines, run_plan_line
@@ -98,7 +99,7 @@ class Change(OptionGroup):
         request.MergeFrom(type(request)(request_id=self.request_id, validate_only=self.plan, **common))
         call: Call[Any] = TOPOLOGY.call(attrgetter(request.DESCRIPTOR.name.removesuffix("Request")), request)
         if self.plan:
-            return await self._show_plan(session, request, call)
+            return await _show_plan(session, request, call, self.instance, self.epoch)
         request.expected_epoch = await expected_epoch(session.suite, self.instance, self.epoch)
         progress = asyncio.create_task(self._show_progress(session))
         try:
@@ -111,19 +112,6 @@ class Change(OptionGroup):
         session.show(lambda: change_lines(change, sentence), change)
         return _EXITS.get(change.state, Exit.REFUSED)
 
-    async def _show_plan(self, session: CommandSession, request: Any, call: Call[Any]) -> Exit:
-        epoch = self.epoch
-        if epoch is None:
-            lookup = RECOVERY.call(lambda stub: stub.GetEpoch, recovery_pb2.GetEpochRequest(cluster=self.instance))
-            with contextlib.suppress(CtlError):  # The plan is of use without it, for example without a leader.
-                epoch = (await session.suite.first(lookup)).epoch
-        if epoch is not None:
-            request.expected_epoch = epoch
-        planned: recovery_pb2.TopologyChange = (await session.suite.first(call)).change
-        how_to_run = [] if planned.refusal or epoch is None else [run_plan_line(epoch)]
-        session.show(lambda: [*change_lines(planned), *how_to_run], planned)
-        return Exit.REFUSED if planned.refusal else Exit.OK
-
     async def _show_progress(self, session: CommandSession) -> None:
         """Show the steps of the change until cancelled. Its record has the id of the request."""
         progress, suite = Progress(session), session.suite
@@ -135,6 +123,19 @@ class Change(OptionGroup):
             with contextlib.suppress(CtlError):  # It is not registered yet, or the call itself reports the failure.
                 recovery = (await suite.first(call, await suite.current() or suite.nodes)).recovery
                 progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING)
+
+
+async def _show_plan(session: CommandSession, request: Any, call: Call[Any], cluster: str, epoch: int | None) -> Exit:
+    if epoch is None:
+        lookup = RECOVERY.call(lambda stub: stub.GetEpoch, recovery_pb2.GetEpochRequest(cluster=cluster))
+        with contextlib.suppress(CtlError):  # The plan is of use without it, for example without a leader.
+            epoch = (await session.suite.first(lookup)).epoch
+    if epoch is not None:
+        request.expected_epoch = epoch
+    planned: recovery_pb2.TopologyChange = (await session.suite.first(call)).change
+    how_to_run = [] if planned.refusal or epoch is None else [run_plan_line(epoch)]
+    session.show(lambda: [*change_lines(planned), *how_to_run], planned)
+    return Exit.REFUSED if planned.refusal else Exit.OK
 
 
 def _waiting(channel: str, step_timeout: str) -> dict[str, Any]:
@@ -392,6 +393,64 @@ async def reset(change: Change, session: CommandSession, channel: ChannelOption 
     """Remove the source with its account and all settings; this cannot be undone."""
     request = pb.ResetReplicaRequest(channel=channel or None)
     return await change.run(session, request, "The replication channel of {instance} was removed.")
+
+
+cluster_gtid = typer.Typer(help="Switch a whole cluster to GTIDs.", no_args_is_help=True)
+
+
+@command(cluster_gtid, timeout="30s")
+async def enable(
+    session: CommandSession,
+    cluster: ClusterArgument,
+    observe: Annotated[
+        str, typer.Option(metavar="DURATION", help="MySQL: how long to watch for statements that GTIDs forbid.")
+    ] = "1m",
+    check_only: Annotated[
+        bool, typer.Option("--check-only", help="MySQL: stop after watching; the servers keep counting.")
+    ] = False,
+    ignore_other_replicas: Annotated[
+        bool, typer.Option("--ignore-other-replicas", help="MySQL: replicas that are not members accept GTIDs.")
+    ] = False,
+    step_timeout: Annotated[
+        str, typer.Option(metavar="DURATION", help="Longest time that a step waits for a replica.")
+    ] = "1m",
+    plan: PlanOption = False,
+    reason: ReasonOption = "",
+    expect_epoch: ExpectEpochOption = None,
+    request_id: RequestIdOption = "",
+) -> Exit:
+    """Enable GTIDs on all members while applications write.
+
+    On MySQL it first watches the workload, and stops if a statement would fail with GTIDs. It then raises gtid_mode on
+    all members, one stage at a time. On both flavors, every replica changes to GTID positioning. After an interruption,
+    repeat the command: it does what is left.
+    """
+    request = pb.EnableClusterGtidRequest(
+        request_id=parse_request_id(request_id),
+        reason=reason,
+        owner=requester(),
+        validate_only=plan,
+        cluster=cluster,
+        observation_period=Duration() if observe in ("0", "0s") else parse_span(observe),
+        check_only=check_only,
+        ignore_other_replicas=ignore_other_replicas,
+        timeout=parse_span(step_timeout),
+    )
+    call: Call[Any] = TOPOLOGY.call(lambda stub: stub.EnableClusterGtid, request)
+    if plan:
+        return await _show_plan(session, request, call, cluster, expect_epoch)
+    request.expected_epoch = await expected_epoch(session.suite, cluster, expect_epoch)
+    progress, recovery_id = Progress(session), request.request_id
+    with continues(f"the change continues if it has started; `primacy cancel {recovery_id}` stops it"):
+        change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
+        async for recovery in follow(session.suite, recovery_id):
+            change = recovery.change
+            progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING and step.wait)
+    result = f"All members of {cluster} now use GTIDs."
+    if check_only:
+        result = f"The members keep counting unsafe statements; `primacy gtid enable {cluster}` continues."
+    session.show(lambda: change_lines(change, result), change)
+    return _EXITS.get(change.state, Exit.REFUSED)
 
 
 errant = typer.Typer(help="List, export or inject transactions that the primary lacks.", no_args_is_help=True)

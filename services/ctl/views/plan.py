@@ -335,6 +335,8 @@ def _state(change: recovery_pb2.TopologyChange) -> Line:
     if not change.state:
         return line("planned", dim("  (nothing was changed)"))
     word, mood = _CHANGE_STATES[change.state]
+    if change.kind == change_pb2.CHANGE_KIND_ENABLE_CLUSTER_GTID and change.state == change.STATE_FAILED:
+        word = "stopped"  # It rolls nothing back.
     return line(Span(word, mood))
 
 

@@ -319,7 +319,10 @@ def topology_servicer(requests: Requests) -> topology_pb_grpc.TopologyServiceSer
         response = getattr(topology_pb, f"{name}Response")
 
         async def method(_: Any, message: Any, context: Any) -> Any:
-            request = convert_requests.change_request_from_proto(kind, message)
+            if kind is ChangeKind.ENABLE_CLUSTER_GTID:
+                request = convert_requests.gtid_request_from_proto(message, requests.primary_key)
+            else:
+                request = convert_requests.change_request_from_proto(kind, message)
             if message.validate_only:
                 return response(change=convert.change_plan_to_proto(await requests.plan_change(request)))
             return response(change=convert.change_to_proto(await requests.change(request)))

@@ -276,6 +276,10 @@ class Requests:
         acknowledge = f"`primacy acknowledge {copy.recovery.recovery_id} --reason WHY`"
         return "" if copy.acknowledgement else f"{reason}; if it was restored since, {acknowledge} allows the rejoin"
 
+    def primary_key(self, cluster: str) -> InstanceKey:
+        """Return the endpoint of the primary of a cluster, given its ID, its alias or a member."""
+        return self._primary_of(cluster)[0].key
+
     def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
         """Return the primary of a cluster, given its ID, its alias or a member."""
         cluster_id, topology = self._state.cluster_of(name), self._policies.topology()
@@ -404,11 +408,16 @@ class Requests:
                 request = replace(request, gtid_set=str(transactions_to_inject(context)))
             except Refused:
                 return plan_change(context)
+        if request.kind is ChangeKind.ENABLE_CLUSTER_GTID:
+            members = context.snapshot.members(instance.cluster_id)
+            answers = await asyncio.gather(*(self._node.executor.details(request, member) for member in members))
+            readiness = {member.key: answer.gtid_readiness for member, answer in zip(members, answers, strict=True)}
+            return plan_change(replace(context, gtid_readiness=readiness))
         details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
         return plan_change(replace(context, details=details))
 
     async def change(self, request: ChangeRequest) -> Recovery:
-        """Run a topology change, and return its record when it has ended."""
+        """Run a topology change, and return its record when it has ended; for a whole cluster, at its start."""
         known = self._state.records.get(request.request_id) if request.request_id else None
         if known is not None and known.recovery.change is not None:
             return known.recovery
@@ -419,7 +428,7 @@ class Requests:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
         self._check_steps(plan)
         recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
-        return await self._recoveries.request(recovery, until_end=True)
+        return await self._recoveries.request(recovery, until_end=request.kind is not ChangeKind.ENABLE_CLUSTER_GTID)
 
     def _check_steps(self, plan: ChangePlan) -> None:
         if not plan.cluster_id:

@@ -68,7 +68,8 @@ def why_unattainable(situation: Situation) -> str:
     running = [server for server in situation.direct_replicas if server.reading.last_check_valid and server.replicating]
     for replica in running:
         if by_position(replica, primary.key):
-            return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
+            remedy = f"`primacy gtid enable {primary.key}`"
+            return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless: {remedy}"
     return _why_none_acknowledges(situation, running)
 
 

@@ -285,6 +285,27 @@ class PersistOptions(Operation, frozen=True):
         return tuple(f"SET PERSIST_ONLY {name} = {value}" for name, value in self.options.items())
 
 
+class SetGtidConsistency(Operation, frozen=True):
+    """MySQL: accepts, warns of (`WARN`) or rejects (`ON`) statements that are unsafe with GTIDs."""
+
+    level: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (dialect.set_lasting("enforce_gtid_consistency", self.level),)
+
+
+class SetGtidMode(Operation, frozen=True):
+    """MySQL: changes `gtid_mode` to a neighbour in `GTID_MODES`, which begins a new binary log."""
+
+    mode: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (dialect.set_lasting("gtid_mode", self.mode),)
+
+    def apply(self, instance: Instance) -> Instance:
+        return altered(instance, gtid_mode=self.mode)
+
+
 class ReleaseCommits(Operation, frozen=True):
     """Logs an event that changes nothing; its acknowledgement also covers all commits that wait.
 
@@ -825,6 +846,23 @@ class WaitForApplier(Wait, frozen=True):
     @property
     def goal(self) -> str:
         return "has applied its relay log"
+
+
+class WaitForAnonymous(Wait, frozen=True):
+    """MySQL: waits until no open transaction lacks a GTID. Once is enough, if all new ones get one."""
+
+    @property
+    def goal(self) -> str:
+        return "has no open transaction without a GTID"
+
+
+class ObserveWorkload(Wait, frozen=True):
+    """MySQL: lasts for its whole timeout, and fails as soon as the server has counted an unsafe statement."""
+
+    @property
+    def goal(self) -> str:
+        period = f" in {self.timeout.total_seconds():g} s" if self.timeout else ""
+        return f"has counted no statement that is unsafe with GTIDs{period}"
 
 
 class WaitForTransactions(Wait, frozen=True):

@@ -17,6 +17,7 @@ from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     ChangeSource,
     ExpectSource,
+    ObserveWorkload,
     Operation,
     Operations,
     PositionOf,
@@ -27,6 +28,7 @@ from services.recovery.core.operations import (
     StopReplica,
     Threads,
     Wait,
+    WaitForAnonymous,
     WaitForPosition,
     WaitForReplication,
     WaitForTransactions,
@@ -143,6 +145,9 @@ def _repoint(work: AnyWork, stop: StopReplica, repoint: ChangeSource, start: Sta
     except StepFailed as failed:
         if failed.refusal is None or failed.refusal.number != BACKED_UP:
             raise
+        channel = channel_named(work.read(), name)
+        if channel is None or not channel.gtid_positioning:  # The positioning changes only while both are stopped.
+            raise
         _change_receiver(work, name, ChangeSource(replace(repoint.config, keep_position=True)))
         return
     with work.attempt(repoint, start):
@@ -213,6 +218,9 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     if isinstance(wait, WaitForReplication):
         _await_replication(work, wait, channel)
         return
+    if isinstance(wait, ObserveWorkload):
+        _observe_workload(work, wait)
+        return
     is_reached = _condition(work, wait, channel)
     for _ in polls(wait.timeout):
         work.guard.wait_on()
@@ -222,7 +230,19 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
         channel = channel_named(state, wait.channel)
         if channel is not None and channel.sql_errno:
             break
-    raise StepFailed(f"the wait until it {wait.goal} failed: {thread_errors(channel)}")
+    cause, late = thread_errors(channel), f"not within {wait.timeout.total_seconds():g} s"
+    if isinstance(wait, WaitForAnonymous):
+        cause = f"{late}; an applier keeps one open while it has a temporary table"
+    elif channel is not None and channel.replicating:
+        cause = f"{late}; it lags, or a lock blocks its applier"
+    raise StepFailed(f"the wait until it {wait.goal} failed: {cause}")
+
+
+def _observe_workload(work: AnyWork, wait: ObserveWorkload) -> None:
+    for _ in polls(wait.timeout):
+        work.guard.wait_on()
+        if problem := work.session.gtid_readiness().why_unsafe:
+            raise StepFailed(problem)
 
 
 def _await_replication(work: AnyWork, wait: WaitForReplication, before: ReplicationChannel | None) -> None:
@@ -238,6 +258,8 @@ def _await_replication(work: AnyWork, wait: WaitForReplication, before: Replicat
 
 def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) -> Callable[[Instance], bool]:
     """Return the test for the goal of a wait; a position of another server is read now."""
+    if isinstance(wait, WaitForAnonymous):
+        return lambda _: not work.session.gtid_readiness().anonymous_count
     if isinstance(wait, WaitForTransactions):
         with work.reader(wait.of) as session:
             gtids = session.read_server(Instance(wait.of)).executed_gtid_set

@@ -28,7 +28,7 @@ from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.operations import Kill, Operation
-from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.mysql.dialect import Dialect
@@ -537,6 +537,10 @@ class Session(ABC):
     @abstractmethod
     def next_gtid(self) -> str | None:
         """MySQL: return the GTID that it would assign next; None: it assigns none."""
+
+    @abstractmethod
+    def gtid_readiness(self) -> GtidReadiness:
+        """MySQL: return what stands between it and `gtid_mode = ON`."""
 
     @abstractmethod
     def disabled_events(self) -> set[tuple[str, str, str]]:

@@ -24,6 +24,7 @@ from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import duration_from_proto
 from services.shared.runtime.paging import Place
 from services.shared.topology import requests
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.requests import Parser, key_from_request, words_from_request
 
 _LONGEST: Final = timedelta(seconds=60)
@@ -84,6 +85,10 @@ def _delay(duration: duration_pb2.Duration, field: str) -> timedelta:
     return delay
 
 
+def _period(duration: duration_pb2.Duration, field: str) -> timedelta:
+    return _catch_up(duration, field) if duration_from_proto(duration) else timedelta()
+
+
 def _required_reason(text: str, field: str) -> str:
     if not text.strip():
         raise InvalidField(field, "is required")
@@ -110,6 +115,7 @@ _PARSERS: Final[Mapping[str, Parser]] = {
     "timeout": _timeout,
     "catch_up_timeout": _catch_up,
     "delay": _delay,
+    "observation_period": _period,
     "kind": _kind,
     "kinds": partial(_known, kind_from_proto),
     "states": partial(_known, state_from_proto),
@@ -126,6 +132,14 @@ def change_request_from_proto(kind: ChangeKind, message: Message) -> ChangeReque
     given = fields_from_request(message, "instance", *(() if kind is ChangeKind.REPOINT else ("source",)))
     del given["validate_only"]
     return ChangeRequest(kind, target=given.pop("source", None), **given)
+
+
+def gtid_request_from_proto(message: Message, primary_of: Callable[[str], InstanceKey]) -> ChangeRequest:
+    """Return a request of `EnableClusterGtid` as value; `primary_of` gets the name of its cluster."""
+    given = requests.fields_from_request(message, "cluster", **{**_PARSERS, "timeout": _catch_up})
+    del given["validate_only"]
+    primary = primary_of(given.pop("cluster"))
+    return ChangeRequest(ChangeKind.ENABLE_CLUSTER_GTID, primary, **{"timeout": _LONGEST, **given})
 
 
 def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:

@@ -306,6 +306,10 @@ class Dialect:
         # Without FOR CHANNEL, all channels would be removed, so the default channel must be named, too.
         return Statement(f"RESET {self._replica} ALL FOR CHANNEL {literal(channel)}")
 
+    def set_lasting(self, name: str, value: str) -> str:
+        """Set a global variable, and keep it in a restart if the server can."""
+        return f"SET {'PERSIST' if self.persists_variables else 'GLOBAL'} {name} = {value}"
+
     def set_read_only(self, read_only: bool) -> Statement:
         """Enable or disable `read_only`, on MySQL together with `super_read_only`."""
         if self.mariadb:

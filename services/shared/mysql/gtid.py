@@ -25,6 +25,8 @@ from services.shared.mysql.gtid_intervals import (
 )
 from services.shared.topology.server import Flavor
 
+GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
+"""MySQL changes `gtid_mode` only to a neighbour in this order."""
 LONGEST_TEXT: Final = 4_000
 """Maximum number of characters of a GTID set in a journal record: log entries are limited, and sets may have
 megabytes."""

@@ -78,7 +78,8 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.TopologyService": {
         _O: "Relocate RelocateReplicas Repoint MoveUp MakeCoPrimary TakeSiblings Detach Reattach "
         "StartReplication StopReplication RestartReplication ResetReplica SkipTransaction ChangeDelay SetReadOnly "
-        "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas",
+        "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas "
+        "EnableClusterGtid",
     },
     "primacy.consensus.v1.GroupService": {
         _V: "GetStatus WatchLeader",

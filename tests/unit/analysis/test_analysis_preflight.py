@@ -254,11 +254,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             variables(gtid_mode="OFF_PERMISSIVE"),
             "gtid-mode",
             CRITICAL,
-            (
-                "SET PERSIST enforce_gtid_consistency = ON",
-                "SET PERSIST gtid_mode = ON_PERMISSIVE",
-                "SET PERSIST gtid_mode = ON",
-            ),
+            (),
             id="GTIDs half on",
         ),
         pytest.param(
@@ -267,7 +263,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             variables(enforce_gtid_consistency="WARN"),
             "enforce-gtid-consistency",
             WARNING,
-            persist("enforce_gtid_consistency", "ON"),
+            (),
             id="GTID consistency",
         ),
         pytest.param(

@@ -19,27 +19,20 @@ from services.analysis.core.checks.variables import (
 from services.shared.mysql.inspection import VARIABLES
 
 _DAY_S: Final = 86_400
-_GTID_STEPS: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
 
 
-def _gtid_mode(subject: Subject) -> Verdict:
-    """`gtid_mode` must be changed one step at a time, and each step on every server before the next (MySQL manual)."""
-    if subject.dialect.mariadb:
-        return None
-    if subject.server.variables is None:
-        return subject.unread(VARIABLES)
-    variable = subject.variable("gtid_mode")
-    mode = variable[1].upper() if variable else "OFF"
-    if mode == "ON":
-        return None
-    steps = _GTID_STEPS[_GTID_STEPS.index(mode) + 1 :] if mode in _GTID_STEPS else ()
-    statements = [set_variable(subject.dialect, "enforce_gtid_consistency", "ON")[0][0]]
-    statements += [set_variable(subject.dialect, "gtid_mode", step)[0][0] for step in steps]
-    remedy = (
-        "each statement on every server before the next; before the last one wait until Ongoing_anonymous_transaction_"
-        "count is 0 everywhere and replicas have applied all"
-    )
-    return Fault(f"gtid_mode = {mode}", tuple(statements), remedy)
+def _on_for_gtids(name: str) -> Callable[[Subject], Verdict]:
+    """Return a rule about a variable that must change on all members together, and after a check of the workload."""
+
+    def judge(subject: Subject) -> Verdict:
+        if subject.dialect.mariadb:
+            return None
+        if subject.server.variables is None:
+            return subject.unread(VARIABLES)
+        _, value = subject.variable(name) or (name, "OFF")
+        return None if is_on(value) else Fault(f"{name} = {value}", remedy=subject.enable_gtids)
+
+    return judge
 
 
 def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Verdict]:
@@ -78,13 +71,13 @@ BINARY_LOG_RULES: Final = (
         "gtid-mode",
         Impact.BREAKS,
         "without GTIDs a replica cannot find its position on another source",
-        _gtid_mode,
+        _on_for_gtids("gtid_mode"),
     ),
     Problem(
         "enforce-gtid-consistency",
         Impact.SLOWS,
         "statements that are unsafe with GTIDs are accepted, and break replicas or the change to GTIDs",
-        Wanted(("enforce_gtid_consistency",), is_on, "ON"),
+        _on_for_gtids("enforce_gtid_consistency"),
     ),
     Problem(
         "gtid-strict-mode",

@@ -130,6 +130,11 @@ class Subject:
         """The command that excludes the server from promotions."""
         return f"`primacy rule set {self.instance.key} must-not`"
 
+    @property
+    def enable_gtids(self) -> str:
+        """The command that switches the cluster of the server to GTIDs."""
+        return f"`primacy gtid enable {self.cluster.primary or self.instance.key}`"
+
     @classmethod
     def of(cls, server: PreflightReading, cluster: ClusterReading) -> Self:
         """Return the subject for a server that was read.

@@ -42,10 +42,11 @@ def unfit(view: ClusterView) -> Iterator[Seen]:
     for primary in view.in_order():
         for replica in view.replicas_of(primary.key) if is_primary(primary) else ():
             reasons = unfit_because(replica)
+            remedy = f"`primacy plan {primary.key}` shows what a failover would do"
+            if not all(channel.gtid_positioning for channel in replica.channels):
+                remedy = f"`primacy gtid enable {view.name}`"
             if reasons:
-                yield Seen(
-                    replica.key, "; ".join(reasons), f"`primacy plan {primary.key}` shows what a failover would do"
-                )
+                yield Seen(replica.key, "; ".join(reasons), remedy)
 
 
 def partial_partition(view: ClusterView) -> Iterator[Seen]:

@@ -33,6 +33,7 @@ class ChangeKind(enum.Enum):
     SET_READ_ONLY = "set_read_only"
     ENABLE_GTID = "enable_gtid"
     DISABLE_GTID = "disable_gtid"
+    ENABLE_CLUSTER_GTID = "enable_cluster_gtid"
     INJECT_EMPTY = "inject_empty"
     SET_SEMI_SYNC = "set_semi_sync"
     PURGE_BINARY_LOGS = "purge_binary_logs"
@@ -76,6 +77,8 @@ class ChangeRefusal(enum.Enum):
     DELAYED = "delayed"
     NO_CREDENTIALS = "no_credentials"
     RELAY_LOG_NEEDED = "relay_log_needed"
+    UNSAFE_WORKLOAD = "unsafe_workload"
+    UNKNOWN_REPLICA = "unknown_replica"
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +96,7 @@ class ChangeRequest:
 
     Attributes:
         instance: The instance to change. RELOCATE_REPLICAS, REGROUP_REPLICAS: the source whose replicas move.
+            ENABLE_CLUSTER_GTID: the primary.
     """
 
     kind: ChangeKind
@@ -111,6 +115,9 @@ class ChangeRequest:
     oldest_log: str = ""
     connection_id: int = 0
     whole_session: bool = False
+    observation_period: timedelta = timedelta(minutes=1)
+    check_only: bool = False
+    ignore_other_replicas: bool = False
     expected_epoch: int | None = None
     request_id: str = ""
     owner: str = ""

@@ -40,6 +40,7 @@ class MysqlSession(SqlSession):
     end_of_log = queries.end_of_log
     changes_data = queries.changes_data
     next_gtid = queries.next_gtid
+    gtid_readiness = queries.gtid_readiness
     disabled_events = queries.disabled_events
     rescue_channel = queries.rescue_channel
     wait_for_gtids = queries.wait_for_gtids

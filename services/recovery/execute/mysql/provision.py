@@ -19,6 +19,7 @@ from services.recovery.ports import AdminLogin
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import MASK, Dialect, literal
 from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.gtid import GTID_MODES
 from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, account_statements
 from services.shared.mysql.results import Row
 from services.shared.runtime.errors import DependencyUnavailable
@@ -32,8 +33,6 @@ _VARIABLES: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN"
     " ('server_id', 'log_bin', 'log_slave_updates', 'log_replica_updates', 'gtid_mode', 'super_read_only')"
 )
-_GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
-"""MySQL changes `gtid_mode` only to a neighbour in this order."""
 
 
 async def provision(
@@ -122,6 +121,6 @@ def _settings(
         raise WorkRefused(
             f"{endpoint} needs these lines under [mysqld] in its option file, and a restart: {'; '.join(lines)}"
         )
-    if steps := _GTID_MODES[_GTID_MODES.index(variables.get("gtid_mode", "ON")) + 1 :]:
+    if steps := GTID_MODES[GTID_MODES.index(variables.get("gtid_mode", "ON")) + 1 :]:
         settings += ["enforce_gtid_consistency = ON", *(f"gtid_mode = {mode}" for mode in steps)]
     return settings

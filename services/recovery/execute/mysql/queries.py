@@ -22,7 +22,7 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.operations import StartReplica, Threads
-from services.recovery.core.procedures.changes.context import QuerySession, ServerDetails
+from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
 from services.recovery.execute.session import (
@@ -639,8 +639,47 @@ def read_details(session: SqlSession, request: ChangeRequest, instance: Instance
         case ChangeKind.MAKE_CO_PRIMARY:
             account = replication_account(session, channel)
             return ServerDetails(replication_user=account.user if account is not None else "")
+        case ChangeKind.ENABLE_CLUSTER_GTID if not session.dialect.mariadb:
+            return ServerDetails(gtid_readiness=gtid_readiness(session))
         case _:
             return ServerDetails()
+
+
+_GTID_VARIABLES: Final = (
+    "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('enforce_gtid_consistency', 'persisted_globals_load')"
+)
+_ANONYMOUS: Final = "SHOW GLOBAL STATUS LIKE 'Ongoing_anonymous_transaction_count'"
+_UNSAFE_STATEMENTS: Final = {
+    1785: "a change of a non-transactional table together with a transactional one",
+    1786: "CREATE TABLE ... SELECT",
+    1787: "CREATE or DROP TEMPORARY TABLE in a transaction",
+    3748: "CREATE or DROP TEMPORARY TABLE in a transaction",
+    3775: "ALTER TABLE ... ADD COLUMN with an expression as default",
+}
+"""The errors of `enforce_gtid_consistency = ON`. With `WARN` they are warnings, which the server counts as well."""
+_UNSAFE_COUNTS: Final = (
+    "SELECT ERROR_NUMBER AS number, SUM_ERROR_RAISED AS raised, LAST_SEEN AS last_seen"
+    " FROM performance_schema.events_errors_summary_global_by_error WHERE ERROR_NUMBER IN ({numbers})"
+)
+
+
+def gtid_readiness(session: SqlSession) -> GtidReadiness:
+    variables, status = session.query(_GTID_VARIABLES, _ANONYMOUS)
+    values = {str(row["Variable_name"]): str(row["Value"]) for row in (*variables, *status)}
+    counts: Sequence[Row] = ()
+    with suppress(PrivilegeMissing, StatementFailed):  # MySQL 5.7 has no such table.
+        counts = session.query(_UNSAFE_COUNTS.format(numbers=", ".join(map(str, _UNSAFE_STATEMENTS))))[0]
+    violations = tuple(
+        f"{_UNSAFE_STATEMENTS[int(row['number'])]} ({row['raised']} counted, the last at {row['last_seen']})"
+        for row in counts
+        if int(row["raised"])
+    )
+    return GtidReadiness(
+        values["enforce_gtid_consistency"],
+        violations if counts else None,  # The table is empty without the performance schema, or its part for errors.
+        int(values["Ongoing_anonymous_transaction_count"]),
+        persists=values.get("persisted_globals_load") == "ON",
+    )
 
 
 def _session(rows: Sequence[Row]) -> QuerySession | None:

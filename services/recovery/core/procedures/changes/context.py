@@ -5,7 +5,7 @@ Planners, and what they ask for, raise `Refused` if the change is impossible or 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -45,6 +45,43 @@ class QuerySession:
 
 
 @dataclass(frozen=True, slots=True)
+class GtidReadiness:
+    """What stands between a MySQL server and `gtid_mode = ON`.
+
+    Attributes:
+        consistency: `enforce_gtid_consistency`: `OFF`, `WARN` or `ON`.
+        violations: The kinds of statements that it has counted as unsafe with GTIDs since its start, each with its
+            number and last time, as text; None: it does not count them.
+        anonymous_count: Number of open transactions without a GTID.
+        persists: It keeps the values of `SET PERSIST` in a restart.
+    """
+
+    consistency: str
+    violations: tuple[str, ...] | None = ()
+    anonymous_count: int = 0
+    persists: bool = True
+
+    @property
+    def why_unsafe(self) -> str:
+        """Why its workload is not known to be safe with GTIDs, with the remedy; empty if it is."""
+        if self.consistency == "ON":
+            return ""
+        if self.consistency != "WARN" and not self.violations:
+            return "enforce_gtid_consistency was switched off again, so it has not counted unsafe statements"
+        if self.violations is None:
+            return (
+                "it does not count unsafe statements: if its error log shows no `Statement violates GTID consistency`"
+                " under your whole workload, repeat with --observe 0s"
+            )
+        if not self.violations:
+            return ""
+        return (
+            f"applications have sent statements that would fail with GTIDs: {', '.join(self.violations)}. Change them,"
+            " then reset the count there with `TRUNCATE performance_schema.events_errors_summary_global_by_error`"
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class ServerDetails:
     """Data that only some planners need from a server.
 
@@ -60,6 +97,7 @@ class ServerDetails:
     failed_transaction: str = ""
     replication_user: str = ""
     changes_data: bool | None = None
+    gtid_readiness: GtidReadiness | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +109,7 @@ class ChangeContext:
         primary: The primary of the cluster, from the directory; None = not known.
         former_primaries: As in `Situation`.
         member: The member that the record of the cluster has at the address of the instance.
+        gtid_readiness: That of each MySQL member, if the change needs it and it could be read.
     """
 
     snapshot: TopologySnapshot
@@ -80,6 +119,7 @@ class ChangeContext:
     policy: PlanningPolicy = DEFAULT_POLICY
     former_primaries: frozenset[InstanceKey] | None = frozenset()
     member: Member | None = None
+    gtid_readiness: Mapping[InstanceKey, GtidReadiness | None] = field(default_factory=dict)
 
     @property
     def instance(self) -> Instance:
@@ -152,7 +192,7 @@ def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], ...]:
     above = {source for server in named for source in context.above(server.key)}
     if context.primary is not None and context.primary != request.instance:
         above.add(context.primary)
-    if request.kind in (ChangeKind.RELOCATE_REPLICAS, ChangeKind.REGROUP_REPLICAS):
+    if request.kind in (ChangeKind.RELOCATE_REPLICAS, ChangeKind.REGROUP_REPLICAS, ChangeKind.ENABLE_CLUSTER_GTID):
         above.add(request.instance)
     first = {
         server.key: server

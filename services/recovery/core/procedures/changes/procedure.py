@@ -14,7 +14,7 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.changes import new_source, replication, server_changes
+from services.recovery.core.procedures.changes import enable_gtid, new_source, replication, server_changes
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 
@@ -41,6 +41,7 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.SET_READ_ONLY: server_changes.plan_read_only,
     ChangeKind.ENABLE_GTID: replication.plan_enable_gtid,
     ChangeKind.DISABLE_GTID: replication.plan_disable_gtid,
+    ChangeKind.ENABLE_CLUSTER_GTID: enable_gtid.plan_enable_cluster_gtid,
     ChangeKind.INJECT_EMPTY: server_changes.plan_inject,
     ChangeKind.SET_SEMI_SYNC: replication.plan_semi_sync_switch,
     ChangeKind.PURGE_BINARY_LOGS: server_changes.plan_purge,
@@ -70,7 +71,9 @@ def change_topology(run: Run) -> Procedure[None]:
 
     succeeded = [_has_succeeded(lane, steps) for lane in lanes]
     partly = RecoveryState.SUCCEEDED_WITH_LOSSES if any(succeeded) else RecoveryState.FAILED
-    error = ". ".join((*([f"cancelled by {cancelled_by}"] if cancelled_by else []), *_problems(lanes, steps)))
+    error = ". ".join(
+        (*([f"cancelled by {cancelled_by}"] if cancelled_by else []), *_problems(run.recovery.change, steps))
+    )
     run.end(RecoveryState.SUCCEEDED if all(succeeded) else partly, error)
 
 
@@ -148,11 +151,13 @@ def _left_nothing(end: Step) -> bool:
     return _changed_nothing(end) or (end.state is StepState.DONE and not end.statements)
 
 
-def _problems(lanes: Sequence[Sequence[Step]], steps: Sequence[Step]) -> Iterator[str]:
+def _problems(plan: ChangePlan, steps: Sequence[Step]) -> Iterator[str]:
     """Yield the error of each failed lane, in one sentence."""
-    for lane in lanes:
+    for lane in plan.lanes:
         wrong = [step for planned in lane for step in _attempts(steps, planned, StepKind.CHANGE) if step.error]
         if wrong and not _has_succeeded(lane, steps):
             clean = has_no_effect(lane, steps)
             left = "nothing was changed" if clean else "its steps list the statements that remain"
+            if plan.kind is ChangeKind.ENABLE_CLUSTER_GTID and not clean:
+                left = "the completed steps stay, and a repeated request continues"
             yield f"{wrong[-1].instance}: {wrong[-1].error}; {left}"

@@ -1,0 +1,98 @@
+"""`primacy gtid enable` on real servers under load, and the failover that it makes possible."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from services.shared.topology.server import Flavor
+from tests.support.eventually import eventually
+from tests.support.lab import Fleet, Lab, LabInstance
+from tests.support.lab.replication import executed_gtids, has_applied, is_replicating, switch_gtid_off
+from tests.support.lab.writer import Writer
+from tests.support.operator import Operator, named_shop, suite_of
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+
+_COUNT_ERRORS = "--performance-schema-error-size=6000"
+_RESET_COUNTS = "TRUNCATE performance_schema.events_errors_summary_global_by_error"
+
+
+async def _without_gtids(fleet: Fleet) -> None:
+    await switch_gtid_off(*fleet)
+    for server in fleet if fleet["p"].flavor is Flavor.MYSQL else ():
+        await server.execute("SET GLOBAL enforce_gtid_consistency = OFF")
+
+
+async def _checksum(server: LabInstance) -> object:
+    return (await server.query("CHECKSUM TABLE app.writes"))[0]["Checksum"]
+
+
+async def _has_rows_of(replica: LabInstance, primary: LabInstance) -> bool:
+    return await _checksum(replica) == await _checksum(primary)
+
+
+async def _refuses_an_unsafe_workload(operator: Operator, primary: LabInstance) -> None:
+    await primary.execute("CREATE TABLE app.plain (id INT) ENGINE = MyISAM")
+    assert "keep counting" in await operator.run("gtid enable shop --check-only --observe 100ms")
+    await primary.execute(
+        "BEGIN", "INSERT INTO app.writes (id) VALUES (0)", "INSERT INTO app.plain VALUES (1)", "COMMIT"
+    )
+    refusal = " ".join((await operator.run("gtid enable shop", code=1)).split())
+    assert "non-transactional table" in refusal
+    assert _RESET_COUNTS in refusal
+    assert (await primary.variable("enforce_gtid_consistency"), await primary.variable("gtid_mode")) == ("WARN", "OFF")
+    await primary.execute(_RESET_COUNTS)
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_gtids_are_enabled_without_an_application_error_and_a_failover_keeps_every_replica(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    is_mysql = flavor is Flavor.MYSQL
+    fleet = await lab.deploy("p -> a b", flavor=flavor, options=[_COUNT_ERRORS] if is_mysql else [])
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await _without_gtids(fleet)
+
+        async def names_the_command() -> bool:
+            return "primacy gtid enable shop" in " ".join((await operator.run("findings --advice", code=None)).split())
+
+        await eventually(names_the_command, within=20)
+        with Writer([p], pause_s=0.01, answer_timeout_s=30) as writer:
+            assert "planned" in await operator.run("gtid enable shop --plan")
+            if is_mysql:
+                assert await p.variable("enforce_gtid_consistency") == "OFF"
+                await _refuses_an_unsafe_workload(operator, p)
+
+            # A replica that cannot catch up interrupts the change, and the same command completes it.
+            with b.connect(account=b.credentials.management) as holder, holder.cursor() as cursor:
+                cursor.execute("FLUSH TABLES WITH READ LOCK")
+                stopped = await operator.run("gtid enable shop --observe 500ms --step-timeout 3s", code=1)
+                assert "not within 3 s" in " ".join(stopped.split())
+                assert not is_mysql or await p.variable("gtid_mode") == "ON_PERMISSIVE"
+            assert "All members of shop now use GTIDs." in await operator.run("gtid enable shop")
+            count = writer.count
+            await eventually(lambda: writer.count > count + 10, within=20)
+        assert writer.count == writer.offered
+        assert "already uses GTIDs" in await operator.run("gtid enable shop", code=1)
+
+        # Without GTIDs, a failover loses a replica that is behind the others.
+        for replica in (a, b):
+            assert await has_applied(replica, await executed_gtids(p), within=20)
+        await b.execute("STOP REPLICA IO_THREAD")
+        await p.execute("INSERT INTO app.writes (id) VALUES (-1)")
+        await eventually(partial(_has_rows_of, a, p), within=20)
+        await operator.run("rule set {b} must-not")
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
+        await p.start(*(["--gtid-mode=OFF", "--enforce-gtid-consistency=OFF"] if is_mysql else []), persisted=is_mysql)
+        await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
+        await a.execute("INSERT INTO app.writes (id) VALUES (-2)")
+        for replica in (p, b):
+            await eventually(partial(_has_rows_of, replica, a), within=20)
+            assert await is_replicating(replica)
+        assert not await writer.lost_ids(a)
