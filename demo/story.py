@@ -148,7 +148,7 @@ async def _heal(narrator: Narrator, suite: Suite, fleet: Fleet) -> None:
         summary = await healthy(suite, fleet)
     finally:
         supervisor.cancel()
-    recoveries = await list_recoveries(suite, recovery_pb2.ListRecoveriesRequest())
+    recoveries = await list_recoveries(suite, recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL))
     narrator.show(columns([recovery_cells(recovery)[1:4] for recovery in reversed(recoveries)]))
     narrator.show(topology_lines(_snapshot(await opinions(suite))))
     narrator.say(good("healed"), f": {summary}")

@@ -19,7 +19,7 @@ from docs.reference.wrap import GENERATED_MARK
 from services.ctl.app import app
 from services.ctl.configuration import KINDS, SETTINGS, default_of
 from services.shared.runtime.configuration import service_of, setting_keys
-from services.shared.runtime.contract import contract_comments, contract_files
+from services.shared.runtime.contract import contract_comments, public_files
 from services.shared.runtime.roles import REQUIRED
 from services.shared.runtime.values import ALL_SERVICES
 
@@ -102,7 +102,7 @@ def _word(argument: Any) -> str:
 
 
 def api_page() -> str:
-    """Return the page of all gRPC services with their methods."""
+    """Return the page of the public gRPC services with their methods."""
     lines = [
         "# The gRPC API\n",
         "Port 14053 of each node serves all public methods, for [grpcurl](../how-to/grpcurl.md) and",
@@ -111,7 +111,7 @@ def api_page() -> str:
         "The last column is the required [role](../how-to/security.md#who-may-call).\n",
     ]
     comments = contract_comments()
-    for file in sorted(contract_files(), key=lambda file: file.name):
+    for file in sorted(public_files(), key=lambda file: file.name):
         for service in file.service:
             name = f"{file.package}.{service.name}"
             lines += [f"## {name}\n", f"{comments[name]}\n", "| method | | role |\n|---|---|---|"]

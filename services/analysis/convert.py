@@ -290,3 +290,10 @@ def _facts_to_proto(seen: InstanceFacts, downtime_remaining: timedelta | None) -
         silent_replicas=[str(key) for key in seen.silent],
         downtime_remaining=duration_to_proto(downtime_remaining),
     )
+
+
+def remove_evidence(finding: pb.Finding) -> None:
+    """Reduce a finding to `FINDING_VIEW_BASIC`."""
+    finding.ClearField("counts")
+    del finding.replicas[:], finding.sources[:], finding.emergencies[:]
+    del finding.observers[:], finding.orchestrator_warnings[:]

@@ -30,7 +30,11 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
         page, token = self._app.list_findings(request.cluster, request.page_size, request.page_token, least)
         lost, explained = self._app.lost_centers(finding.instance for finding in page)
         centers = () if request.page_token else lost
-        return convert.list_to_proto(page, token, self._app.staleness(), self._app.now(), centers, explained)
+        response = convert.list_to_proto(page, token, self._app.staleness(), self._app.now(), centers, explained)
+        if request.view != pb.FINDING_VIEW_FULL:
+            for finding in response.findings:
+                convert.remove_evidence(finding)
+        return response
 
     async def WatchFindings(
         self, request: pb.WatchFindingsRequest, context: Any

@@ -506,7 +506,8 @@ async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:
 
 async def blocked_findings(suite: Suite) -> list[recovery_pb2.BlockedFinding] | None:
     """Return the blocked findings from the leader's node, else from any other; None = no node responded."""
-    call = RECOVERY.call(lambda stub: stub.ListBlockers, recovery_pb2.ListBlockersRequest(), passed_on=False)
+    request = recovery_pb2.ListBlockersRequest(view=recovery_pb2.BLOCKER_VIEW_FULL)
+    call = RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False)
     try:
         response = await suite.first(call, await leader_first(suite))
     except CtlError:

@@ -8,6 +8,7 @@ store use threads.
 from __future__ import annotations
 
 import asyncio
+import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
@@ -255,11 +256,11 @@ class DiscoveryApp:
         return self._topology.clusters[self._cluster_id(cluster)]
 
     def cluster_id(self, cluster: str) -> str:
-        """Return the id of a cluster; an unknown name is returned as is, since it may be the id of a former cluster."""
+        """Return the id of a cluster, or raise `ClusterUnknown`. Any UUID may be the id of a former cluster."""
         try:
+            return str(uuid.UUID(cluster))
+        except ValueError:
             return self._cluster_id(cluster) if cluster else ""
-        except ClusterUnknown:
-            return cluster
 
     def status(self) -> Status:
         """Return the status of the prober of this node."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
+from typing import Final
 
+from google.protobuf.message import Message
 from primacy.consensus.v1 import journal_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
@@ -109,3 +111,29 @@ def status_to_proto(status: Status) -> pb.GetDiscoveryStatusResponse:
 def refused_to_proto(refused: Mapping[InstanceKey, str]) -> list[pb.RefusedEndpoint]:
     """Return the refused endpoints as texts, sorted."""
     return [pb.RefusedEndpoint(endpoint=key_to_proto(key), reason=refused[key]) for key in sorted(refused)]
+
+
+_BASIC_INSTANCE: Final = frozenset(
+    {
+        *("endpoint", "server_uuid", "cluster_id", "alias", "flavor", "version", "data_center", "read_only"),
+        *("errant_gtid_set", "errant_gtid_unknown_reason", "downtime", "reading", "channels"),
+    }
+)
+_BASIC_READING: Final = frozenset({"last_check_valid", "error"})
+_BASIC_CHANNEL: Final = frozenset({"name", "source", "io_state", "sql_state", "io_error", "sql_error", "lag"})
+
+
+def basic_instance_to_proto(instance: Instance) -> topology_pb2.Instance:
+    """Return an instance as message in `INSTANCE_VIEW_BASIC`."""
+    message = instance_to_proto(instance)
+    _keep_only(message, _BASIC_INSTANCE)
+    _keep_only(message.reading, _BASIC_READING)
+    for channel in message.channels:
+        _keep_only(channel, _BASIC_CHANNEL)
+    return message
+
+
+def _keep_only(message: Message, names: frozenset[str]) -> None:
+    for field, _ in message.ListFields():
+        if field.name not in names:
+            message.ClearField(field.name)

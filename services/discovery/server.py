@@ -138,7 +138,8 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         page, next_token = page_of(
             instances, lambda instance: _key_order(instance.key), request.page_size, request.page_token
         )
-        return pb.ListInstancesResponse(instances=list(map(instance_to_proto, page)), next_page_token=next_token)
+        to_proto = instance_to_proto if request.view == pb.INSTANCE_VIEW_FULL else convert.basic_instance_to_proto
+        return pb.ListInstancesResponse(instances=list(map(to_proto, page)), next_page_token=next_token)
 
     async def GetCluster(self, request: pb.GetClusterRequest, context: Context) -> pb.GetClusterResponse:
         """Return one cluster."""

@@ -36,7 +36,7 @@ from protobuf.wkt import Struct
 
 from services.gateway.http import JSON, LONGEST_BODY, Receive, Scope, Send, read_body, while_connected
 from services.shared.runtime.callers import PRESENTED_CALLER, CallerCredentials
-from services.shared.runtime.roles import REQUIRED, Role
+from services.shared.runtime.roles import REQUIRED, Role, is_public
 from services.shared.runtime.system import in_thread
 from services.shared.runtime.trace_context import context_of, trace_metadata
 
@@ -337,7 +337,7 @@ class Method:
 
 
 def public_methods() -> dict[str, Method]:
-    """Return all public methods by path. Methods for nodes or agents only are not public."""
+    """Return all public methods by path."""
     services = sorted({path.rpartition("/")[0].lstrip("/") for path in REQUIRED if path.startswith(_PREFIX)})
     return {method.path: method for service in services for method in _methods_of(service)}
 
@@ -350,13 +350,12 @@ def _methods_of(service: str) -> Iterator[Method]:
     descriptor: Any = descriptor_pool.Default().FindServiceByName(service)
     for method in descriptor.methods:
         path = f"/{service}/{method.name}"
-        role = REQUIRED.get(path, Role.NODE)
-        if role in (Role.NODE, Role.AGENT) or method.client_streaming:
+        if not is_public(path) or method.client_streaming:
             continue
         yield Method(
             path,
             package.split(".")[1],
-            role,
+            REQUIRED[path],
             message_factory.GetMessageClass(method.input_type),
             message_factory.GetMessageClass(method.output_type),
             method.server_streaming,

@@ -12,6 +12,7 @@ from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
 from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
 
 from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.roles import INTERNAL_SERVICES
 from services.shared.runtime.status import parse_error
 from services.shared.topology.key import InstanceKey
 from tests.contract.conftest import Staging
@@ -28,7 +29,6 @@ DISCOVERY = "primacy.discovery.v1.DiscoveryService"
 ANALYSIS = "primacy.analysis.v1.AnalysisService"
 RECOVERY = "primacy.recovery.v1.RecoveryService"
 GROUP = "primacy.consensus.v1.GroupService"
-LEASES = "primacy.consensus.v1.LeaseService"
 PRIMARIES = "primacy.consensus.v1.PrimaryService"
 HEALTH = "grpc.health.v1.Health"
 ERROR_INFO = "google.rpc.ErrorInfo"
@@ -47,7 +47,7 @@ def reason(answer: Answer) -> tuple[str, str]:
         pytest.param("discovery", {DISCOVERY}, id="discovery"),
         pytest.param("analysis", {ANALYSIS}, id="analysis"),
         pytest.param("recovery", {RECOVERY}, id="recovery"),
-        pytest.param("consensus", {GROUP, LEASES, PRIMARIES}, id="consensus"),
+        pytest.param("consensus", {GROUP, PRIMARIES}, id="consensus"),
     ],
 )
 async def test_services_are_listed_by_reflection(
@@ -55,7 +55,7 @@ async def test_services_are_listed_by_reflection(
 ) -> None:
     listed = set(await reflecting_tool.services(getattr(staging.leader, service)))
     assert names | {HEALTH} <= listed
-    assert "primacy.consensus.v1.RaftService" not in listed
+    assert listed.isdisjoint(INTERNAL_SERVICES)
 
 
 @pytest.mark.parametrize(
@@ -247,13 +247,6 @@ async def test_a_follower_answers_a_linearizable_read(tool: Tool, staging: Stagi
     request = {"cluster": "x"}
     answer = await tool.call(staging.followers[0].consensus, f"{PRIMARIES}/GetPrimary", request)
     assert reason(answer) == ("not_found", "CLUSTER_UNKNOWN")
-
-
-async def test_a_follower_grants_no_lease_and_names_the_leader(tool: Tool, staging: Staging) -> None:
-    request = {"name": "contract", "session_id": "00000000-0000-4000-8000-000000000000"}
-    answer = await tool.call(staging.followers[0].consensus, f"{LEASES}/Acquire", request)
-    assert reason(answer) == ("failed_precondition", "NOT_LEADER")
-    assert answer.details[ERROR_INFO]["metadata"]["endpoint"] == staging.leader.consensus
 
 
 async def test_a_follower_has_the_leader_answer(tool: Tool, staging: Staging) -> None:

@@ -108,7 +108,7 @@ def call_of(line: str) -> Call | None:
         case ["downtime", "end", instance]:
             return REGISTRY, registry_pb2.EndDowntimeRequest(instance=instance)
         case ["name", "set", cluster, alias]:
-            return REGISTRY, registry_pb2.SetClusterNameRequest(cluster_id=cluster, alias=alias)
+            return REGISTRY, registry_pb2.SetClusterNameRequest(cluster=cluster, alias=alias)
         case ["setting", "set", name, value, *_]:
             return REGISTRY, registry_pb2.SetSettingRequest(name=name, value=value)
         case ["policy", "set", scope, *options] if "--plan" not in options:

@@ -199,7 +199,8 @@ class SuiteNode:
 
     async def findings(self) -> list[analysis_pb2.Finding]:
         """Return its findings."""
-        answer = await self.analysis.ListFindings(analysis_pb2.ListFindingsRequest(), timeout=_CALL_TIMEOUT_S)
+        request = analysis_pb2.ListFindingsRequest(view=analysis_pb2.FINDING_VIEW_FULL)
+        answer = await self.analysis.ListFindings(request, timeout=_CALL_TIMEOUT_S)
         return list(answer.findings)
 
     async def conditions(self) -> dict[str, list[analysis_pb2.Condition]]:
@@ -222,7 +223,8 @@ class SuiteNode:
 
     async def recoveries(self) -> list[recovery_pb2.Recovery]:
         """Return the recoveries it knows, newest first."""
-        answer = await self.recovery.ListRecoveries(recovery_pb2.ListRecoveriesRequest(), timeout=_CALL_TIMEOUT_S)
+        request = recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL)
+        answer = await self.recovery.ListRecoveries(request, timeout=_CALL_TIMEOUT_S)
         return list(answer.recoveries)
 
     async def primaries(self) -> dict[str, primary_pb2.Primary]:

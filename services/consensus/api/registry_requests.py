@@ -303,7 +303,8 @@ def record_from_request(issued: pb.IssuedCertificate | pb.NodeSigner, origin: Or
 def filter_from_request(request: Any) -> Callable[[Item], bool]:
     """Return the filter of a list request: items must equal it in all fields that it sets. May raise `InvalidField`."""
     given = fields_from_request(request)
-    wanted = {field.name: str(given[field.name]) for field, _ in request.ListFields() if field.name not in _PAGING}
+    names = [field.name for field, _ in request.ListFields() if field.name not in _PAGING]
+    wanted = {"cluster_id" if name == "cluster" else name: str(given[name]) for name in names}
 
     def selects(item: Item) -> bool:
         value = item.value
@@ -319,21 +320,27 @@ def item_from_request(kind: Kind, request: Any, required: Collection[str], ignor
     message = MESSAGES[kind.name]()
     source, path = _source(kind, request)
     given = {field.name for field, _ in source.ListFields()} - Item.FROM_LOG.union(ignored)
+    in_request = {field.name: field.name for field in message.DESCRIPTOR.fields} | {"cluster_id": cluster_field(source)}
     parsers = {
         field.name: partial(
             _canonical,
             field,
-            getattr(source, field.name),
-            path + field.name,
+            getattr(source, in_request[field.name]),
+            path + in_request[field.name],
             kind.longest_text,
             required=field.name in required,
         )
         for field in message.DESCRIPTOR.fields
-        if field.name in given or field.name in required
+        if in_request[field.name] in given or field.name in required
     }
     if "scope" in required and source.WhichOneof("scope") is None:
         parsers = {"scope": partial(_refuse_missing_scope, kind, whole=source is not request), **parsers}
     return type(message)(**parse_all(**parsers))
+
+
+def cluster_field(message: Any) -> str:
+    """Return the field that names a cluster: `cluster` in a request, `cluster_id` in an item such as a policy."""
+    return "cluster" if "cluster" in message.DESCRIPTOR.fields_by_name else "cluster_id"
 
 
 def _source(kind: Kind, request: Any) -> tuple[Any, str]:
@@ -345,7 +352,7 @@ def _source(kind: Kind, request: Any) -> tuple[Any, str]:
 def _refuse_missing_scope(kind: Kind, *, whole: bool) -> Any:
     if whole:
         raise InvalidField(kind.name, "requires a scope: the fleet, a cluster or an instance")
-    raise InvalidField("instance", "is required, or `cluster_id`")
+    raise InvalidField("instance", "is required, or `cluster`")
 
 
 def key_of(kind: Kind, item: Any) -> str:
@@ -379,10 +386,7 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
         case bool():
             return value or field.name == "fleet"
         case str() if field.name == "cluster_id":
-            try:
-                return uuid_from_request(value, path)
-            except InvalidField:
-                raise InvalidField(path, "is not a UUID, nor the name of a known cluster") from None
+            return uuid_from_request(value, path)  # The servicer has replaced a name.
         case str() if field.name == "principal":
             return typed(_text(value, path, longest=MAX_TEXT))
         case str() if field.name == "name":

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -24,6 +25,7 @@ from services.consensus.api.journal_server import PROGRESS_S, chunks
 from services.consensus.api.registry_requests import (
     KINDS,
     Kind,
+    cluster_field,
     filter_from_request,
     item_from_request,
     key_of,
@@ -39,8 +41,9 @@ from services.consensus.member_loop import MemberLoop
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.errors import ClusterUnknown, DomainError, InstanceUnknown
+from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, DomainError, InstanceUnknown
 from services.shared.runtime.paging import page_of
+from services.shared.runtime.status import transport_message
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import is_endpoint
 
@@ -164,6 +167,23 @@ class KnownServers:
                 if await _is_missing(stub.GetCluster(wanted, timeout=_DISCOVERY_TIMEOUT_S)):
                     raise ClusterUnknown(cluster_id)
 
+    async def cluster_id_of(self, name: str) -> str:
+        """Return the id of a cluster, given its alias or a member; raise `ClusterUnknown`, `DependencyUnavailable`."""
+        if not self._endpoint:
+            raise ClusterUnknown(name)
+        async with self._open_channel(self._endpoint) as channel:
+            stub, wanted = (
+                discovery_pb2_grpc.DiscoveryServiceStub(channel),
+                discovery_pb2.GetClusterRequest(cluster=name),
+            )
+            try:
+                response = await stub.GetCluster(wanted, timeout=_DISCOVERY_TIMEOUT_S)
+            except grpc.aio.AioRpcError as error:
+                if error.code() in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.INVALID_ARGUMENT):
+                    raise ClusterUnknown(name) from None
+                raise DependencyUnavailable(f"discovery at {self._endpoint}", transport_message(error)) from None
+        return str(response.cluster.cluster_id)
+
 
 async def _is_missing(call: Awaitable[object]) -> bool:
     try:
@@ -210,25 +230,36 @@ def replaced_item(app: ConsensusApp, method: str, request: Any) -> registry_pb2.
     item_method = ITEM_METHODS.get(method)
     if item_method is None or item_method.lists or request.validate_only:
         return None
-    _resolve_cluster(app, request)
+    _resolve_alias(app, request)
     key = key_of(item_method.kind, item_from_request(item_method.kind, request, item_method.kind.key))
     item = app.loop.machine.registry.get(item_method.kind.name, key)
     return None if item is None else item.message
 
 
-def _resolve_cluster(app: ConsensusApp, request: Any) -> None:
-    """Replace the name of a cluster in a request by its ID; anything else is left to the validation.
+def _resolve_alias(app: ConsensusApp, request: Any) -> str:
+    """Replace the alias of a cluster in a request with its id, so that it works while discovery is down.
 
-    An alias in the form of an endpoint is not resolved: that server may belong to another cluster by now.
+    Return the name if only discovery can resolve it; empty otherwise. That includes an alias in the form of an
+    endpoint: that server may belong to another cluster by now.
     """
     scope, machine = getattr(request, "policy", request), app.loop.machine
-    name = getattr(scope, "cluster_id", "")
-    if not name or is_endpoint(name) or machine.directory.get(name) is not None:
-        return
-    named = [item.value.cluster_id for item in machine.registry.all("cluster_name") if item.value.alias == name]
-    published = None if named else machine.directory.find(name)
-    if named or published is not None:
-        scope.cluster_id = named[0] if published is None else published.cluster_id
+    name: str = getattr(scope, cluster_field(scope), "")
+    if not name or is_endpoint(name):
+        return name
+    try:
+        cluster_id = str(uuid.UUID(name))
+    except ValueError:
+        published = machine.directory.find(name)
+        cluster_id = machine.registry.cluster_named(name) or (published.cluster_id if published else "")
+    if not cluster_id:
+        return name
+    _set_cluster(request, cluster_id)
+    return ""
+
+
+def _set_cluster(request: Any, cluster_id: str) -> None:
+    scope = getattr(request, "policy", request)
+    setattr(scope, cluster_field(scope), cluster_id)
 
 
 class RegistryServicer(pb_grpc.RegistryServiceServicer):
@@ -242,7 +273,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
 
     def _serving(self, method: ItemMethod) -> Callable[[Any, Any], Awaitable[Message]]:
         async def serve(request: Any, context: Any) -> Message:
-            _resolve_cluster(self._app, request)
+            if name := _resolve_alias(self._app, request):
+                _set_cluster(request, await self._servers.cluster_id_of(name))
             if method.lists:
                 return await self._list(method, request)
             request.request_id = request.request_id or str(new_uuid())

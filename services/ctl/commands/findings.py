@@ -71,9 +71,8 @@ async def list_findings(
     suite: Suite, cluster: str = "", least: analysis_pb2.Severity.ValueType = analysis_pb2.SEVERITY_UNSPECIFIED
 ) -> analysis_pb2.ListFindingsResponse:
     """Return all pages of the findings as one response."""
-    return await suite.all(
-        ANALYSIS, lambda stub: stub.ListFindings, analysis_pb2.ListFindingsRequest(cluster=cluster, min_severity=least)
-    )
+    request = analysis_pb2.ListFindingsRequest(cluster=cluster, min_severity=least, view=analysis_pb2.FINDING_VIEW_FULL)
+    return await suite.all(ANALYSIS, lambda stub: stub.ListFindings, request)
 
 
 async def list_changes(suite: Suite, cluster: str) -> analysis_pb2.ListChangesResponse:
@@ -108,7 +107,7 @@ async def blockers(
         )
         session.show(lambda: attempts_lines(ended.attempts), ended)
         return Exit.OK
-    request = recovery_pb2.ListBlockersRequest(cluster=cluster)
+    request = recovery_pb2.ListBlockersRequest(cluster=cluster, view=recovery_pb2.BLOCKER_VIEW_FULL)
     response = await session.suite.first(RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False), nodes)
     nothing = [line(good("no recovery is blocked"))]
     session.show(lambda: blockers_lines(response.blocked, utc_now()) or nothing, response)

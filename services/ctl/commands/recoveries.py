@@ -175,6 +175,7 @@ async def recoveries(
         automatic=None if requested is None else not requested,
         unacknowledged=unacknowledged,
         page_size=limit or (_SCREEN if session.output is OutputFormat.TEXT and not watch else 100),
+        view=pb.RECOVERY_VIEW_FULL,
     )
     if since:
         request.since_time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(since)))

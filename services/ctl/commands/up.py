@@ -137,7 +137,7 @@ async def _supervise(options: SuiteOptions, output: OutputFormat) -> bool:
 
 async def _print_progress(supervisor: Supervisor, suite: Suite, output: OutputFormat) -> None:
     """Print how to use the nodes once they listen, then each recovery when it has ended; runs until cancelled."""
-    request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES)
+    request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES, view=recovery_pb2.RECOVERY_VIEW_FULL)
     request.since_time.GetCurrentTime()
     await supervisor.all_listen()
     _print_ready(suite, output)

@@ -343,7 +343,7 @@ async def _submit_pool(asked: Asked) -> Any:
 
 async def _set_alias(asked: Asked) -> Any:
     cluster_id, alias = next(iter((await one_cluster(asked)).clusters)), asked.query.get("alias", "")
-    await asked.client.call(REGISTRY, "SetClusterName", cluster_id=cluster_id, alias=alias, owner=asked.user)
+    await asked.client.call(REGISTRY, "SetClusterName", cluster=cluster_id, alias=alias, owner=asked.user)
     return Envelope(alias, f"Cluster {asked.hint} now has alias {alias}")
 
 

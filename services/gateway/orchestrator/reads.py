@@ -228,7 +228,7 @@ async def _analysis(asked: Asked) -> Any:
     fleet, automated = await asked.client.fleet(asked.hint), await _automated(asked.client)
     cluster = next(iter(fleet.clusters), asked.hint) if asked.hint else ""
     findings = await asked.client.listed(
-        ANALYSIS, "ListFindings", "findings", cluster=cluster, min_severity="SEVERITY_INFO"
+        ANALYSIS, "ListFindings", "findings", cluster=cluster, min_severity="SEVERITY_INFO", view="FINDING_VIEW_FULL"
     )
     entries = [
         values.analysis(finding, fleet, automated=automated(finding.cluster_id))
@@ -380,7 +380,9 @@ async def _resolve(asked: Asked) -> Any:
 
 async def recoveries(asked: Asked, **fields: Any) -> list[recovery_pb2.Recovery]:
     """Return recoveries, newest first; changes of a topology are not among them."""
-    response = await asked.client.call(RECOVERY, "ListRecoveries", page_size=_RECENT, **fields)
+    response = await asked.client.call(
+        RECOVERY, "ListRecoveries", page_size=_RECENT, view="RECOVERY_VIEW_FULL", **fields
+    )
     return [recovery for recovery in response.recoveries if recovery.kind != recovery_pb2.RECOVERY_KIND_TOPOLOGY_CHANGE]
 
 

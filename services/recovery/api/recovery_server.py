@@ -251,7 +251,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def ListRecoveries(self, request: pb.ListRecoveriesRequest, context: Any) -> pb.ListRecoveriesResponse:
         matches = self._app.archive.recoveries(convert_requests.wanted_from_proto(request))
         page, following = page_of(matches, _newest_first, request.page_size, request.page_token)
-        recoveries = [convert.recovery_to_proto(recovery) for recovery in page]
+        recoveries = [convert.recovery_in_view(recovery, request.view) for recovery in page]
         return pb.ListRecoveriesResponse(recoveries=recoveries, next_page_token=following)
 
     async def WatchRecovery(
@@ -263,14 +263,15 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             if recovery is None:
                 yield pb.WatchRecoveryResponse(revision=revision)
                 continue
-            shown = recovery if is_full else replace(recovery, steps=(), candidates=(), gates=(), policy=(), phases=())
-            message = convert.recovery_to_proto(shown) if is_full or shown != sent else None
-            sent = shown
-            yield pb.WatchRecoveryResponse(revision=revision, recovery=message)
+            message = convert.recovery_in_view(recovery, request.view)
+            yield pb.WatchRecoveryResponse(revision=revision, recovery=message if is_full or message != sent else None)
+            sent = message
 
     async def ListBlockers(self, request: pb.ListBlockersRequest, context: Any) -> pb.ListBlockersResponse:
         self._refer_to_leader(context)
         blocked = self._app.blocked(request.cluster)
+        if request.view != pb.BLOCKER_VIEW_FULL:
+            blocked = [replace(finding, gates=()) for finding in blocked]
         return pb.ListBlockersResponse(
             blocked=[convert.blocked_to_proto(blocked_finding) for blocked_finding in blocked]
         )

@@ -209,7 +209,7 @@ class ConsensusClient:
         return primary_from_proto(response.record)
 
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
-        request = registry_pb2.SetClusterNameRequest(cluster_id=cluster_id, alias=alias, owner=owner, force=True)
+        request = registry_pb2.SetClusterNameRequest(cluster=cluster_id, alias=alias, owner=owner, force=True)
         await _call("", self.registry.SetClusterName(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller()))
 
     async def _update(

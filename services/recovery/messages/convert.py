@@ -202,6 +202,17 @@ def recovery_to_proto(recovery: Recovery, *, with_steps: bool = True) -> pb.Reco
     return message
 
 
+def recovery_in_view(recovery: Recovery, view: int) -> pb.Recovery:
+    """Return a recovery as message in a `RecoveryView`; any other than the full one is the basic one."""
+    if view == pb.RECOVERY_VIEW_FULL:
+        return recovery_to_proto(recovery)
+    steps = recovery.steps if recovery.change else ()  # The state of a change follows from them.
+    message = recovery_to_proto(replace(recovery, steps=steps, candidates=(), gates=(), policy=(), phases=()))
+    if recovery.change:
+        del message.steps[:], message.change.steps[:]
+    return message
+
+
 def recovery_from_proto(
     message: pb.Recovery, steps: tuple[Step, ...] = (), stops: tuple[StoredInterruption, ...] = ()
 ) -> Recovery:

@@ -28,7 +28,7 @@ from services.shared.runtime.errors import DomainError
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.identification import UNKNOWN, address_of, identity_of_caller, service_user
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
-from services.shared.runtime.roles import REQUIRED, Role
+from services.shared.runtime.roles import REQUIRED, Role, role_of_callers
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import shown
 from services.shared.runtime.trust import CertificateRefused, TrustOutdated
@@ -138,14 +138,14 @@ class AuthorizationInterceptor(HandlerInterceptor):
     def _caller(self, method: str, credentials: CallerCredentials) -> Caller:
         """Return the caller if it may call the method for any cluster; `ClusterLimits` checks which ones."""
         caller = self._authenticated(credentials)
-        required = REQUIRED.get(method)
+        required = role_of_callers(method)
         limited = required is Role.OPERATOR and caller.role is Role.VIEWER and caller.clusters
         if required is None or not (caller.role.includes(required) or limited):
             set_caller(caller)  # Refused calls are recorded, too.
             log.warning("call.refused", extra={"caller": caller.name, "method": method, "role": caller.role.word})
             raise RoleMissing(caller.name, method, caller.role.word, "" if required is None else required.word)
         if (
-            required > Role.VIEWER
+            REQUIRED[method] > Role.VIEWER
             and not self._source.current
             and not self._source.trust().is_own(credentials.identity)
         ):

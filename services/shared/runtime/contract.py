@@ -10,9 +10,8 @@ from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto
 
-from services.shared.runtime.roles import REQUIRED, Role
+from services.shared.runtime.roles import INTERNAL_SERVICES, is_public
 
-_OF_PROCESSES: Final = (Role.NODE, Role.AGENT)
 _CHILDREN: Final = {
     "FileDescriptorProto": ("message_type", "enum_type", "service", "extension"),
     "DescriptorProto": ("field", "nested_type", "enum_type", "oneof_decl"),
@@ -27,16 +26,25 @@ def contract_files() -> tuple[FileDescriptorProto, ...]:
     return tuple(FileDescriptorSet.FromString((resources.files("primacy") / "descriptors.binpb").read_bytes()).file)
 
 
+def public_files() -> list[FileDescriptorProto]:
+    """Return the files of the contract without those of internal services."""
+    return [
+        file
+        for file in contract_files()
+        if INTERNAL_SERVICES.isdisjoint(f"{file.package}.{service.name}" for service in file.service)
+    ]
+
+
 @cache
 def public_method_descriptors() -> Mapping[str, MethodDescriptorProto]:
-    """Return the methods that are not reserved for nodes and agents, by path: `/primacy.….DiscoveryService/Forget`."""
+    """Return the methods of the public services, by path: `/primacy.….DiscoveryService/Forget`."""
     methods = {
         f"/{file.package}.{service.name}/{method.name}": copy(method)  # The original would keep all files in memory.
         for file in contract_files()
         for service in file.service
         for method in service.method
     }
-    return {path: method for path, method in methods.items() if REQUIRED.get(path, Role.NODE) not in _OF_PROCESSES}
+    return {path: method for path, method in methods.items() if is_public(path)}
 
 
 def process_of(name: str) -> str:

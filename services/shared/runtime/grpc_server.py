@@ -34,6 +34,7 @@ from services.shared.runtime.relay import Relay, TooManyStreams, WrongPort
 from services.shared.runtime.roles import (
     CERTIFICATE_REFUSED,
     CLUSTER_NOT_ALLOWED,
+    INTERNAL_SERVICES,
     REQUIRED,
     ROLE_MISSING,
     TOKEN_REFUSED,
@@ -216,7 +217,7 @@ class GrpcServer:
 
         Args:
             domain: `ErrorInfo.domain`, for example `recovery.primacy`.
-            services: Full names of the gRPC services, for reflection and health.
+            services: Full names of the gRPC services, for reflection and health; internal ones appear in neither.
             interceptors: Interceptors of this service; their exceptions reach the caller like those of methods.
             options: gRPC channel arguments that replace the default ones.
             trust: The trust of the group; the server runs it. None = the process belongs to no group.
@@ -226,7 +227,7 @@ class GrpcServer:
             relay_to: Addresses of other processes of this node, by name, whose public methods this server relays.
         """
         self._settings = settings
-        self._services = tuple(services)
+        self._services = tuple(name for name in services if name not in INTERNAL_SERVICES)
         self._identification = Identification(certificates=settings.tls_enabled)
         service = domain.partition(".")[0]
         output = AuditOutput(settings.audit_log, service, settings.node) if settings.audit_log else None

@@ -16,7 +16,8 @@ from google.rpc import code_pb2, error_details_pb2, status_pb2
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2 as pb
 
-from services.shared.runtime.contract import contract_files, declarations
+from services.shared.runtime.contract import declarations, public_files
+from services.shared.runtime.roles import INTERNAL_SERVICES
 
 _V1ALPHA: Final = "grpc.reflection.v1alpha.ServerReflection"
 _V1: Final = "grpc.reflection.v1.ServerReflection"
@@ -44,7 +45,7 @@ class _Index:
 def _index() -> _Index:
     # Clients also use reflection to print the details of errors.
     modules = (health_pb2, pb, status_pb2, error_details_pb2)
-    return _Index((*(file for module in modules for file in _files_of(module.DESCRIPTOR)), *contract_files()))
+    return _Index((*(file for module in modules for file in _files_of(module.DESCRIPTOR)), *public_files()))
 
 
 def _files_of(descriptor: Any) -> Iterator[FileDescriptorProto]:
@@ -54,8 +55,9 @@ def _files_of(descriptor: Any) -> Iterator[FileDescriptorProto]:
 
 
 def add_reflection(server: grpc.aio.Server, services: Iterable[str]) -> None:
-    """Serve reflection. It lists `services` (full names), and describes every symbol of the contract."""
-    listing = pb.ListServiceResponse(service=[pb.ServiceResponse(name=name) for name in sorted({*services, _V1ALPHA})])
+    """Serve reflection. It lists the public ones of `services` (full names), and describes every public symbol."""
+    names = sorted({*services, _V1ALPHA} - INTERNAL_SERVICES)
+    listing = pb.ListServiceResponse(service=[pb.ServiceResponse(name=name) for name in names])
 
     async def reflect(requests: AsyncIterator[Any], _context: Any) -> AsyncIterator[pb.ServerReflectionResponse]:
         sent: set[str] = set()

@@ -116,7 +116,9 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.consensus.v1.RaftService": {_N: "Vote Append InstallSnapshot TimeoutNow Forward"},
 }
 INTERNAL_SERVICES: Final = frozenset(_INTERNAL_METHODS)
-"""Services that only primacy's own processes call. Each has a proto file that no public one imports."""
+"""Services that only primacy's own processes may call. Reflection, the relay and the gateway do not offer them, and
+each has a proto file that no public one imports. Their methods that only read have the role `VIEWER`, so that nodes can
+still call them while their trust is outdated, as it is without a quorum."""
 REQUIRED: Final[Mapping[str, Role]] = {
     f"/{service}/{method}": role
     for service, roles in {**_METHODS, **_INTERNAL_METHODS}.items()
@@ -124,6 +126,17 @@ REQUIRED: Final[Mapping[str, Role]] = {
     for method in methods.split()
 }
 """The role that each method needs, by its full name; a method that is not listed may not be called."""
+
+
+def is_public(method: str) -> bool:
+    """Return whether a method, given by its path, belongs to the API for operators and applications."""
+    return method in REQUIRED and method.split("/")[1] not in INTERNAL_SERVICES
+
+
+def role_of_callers(method: str) -> Role | None:
+    """Return the role that the caller of a method must have; None = it may not be called."""
+    role = REQUIRED.get(method)
+    return role if role in (None, Role.AGENT) or is_public(method) else Role.NODE
 
 
 _KINDS: Final = ("cert:", "unix:", "group:", "user:")

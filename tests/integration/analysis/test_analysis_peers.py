@@ -106,7 +106,7 @@ async def running(directory: Path, discovery: FakeDiscovery, **settings: str) ->
 
 async def findings(analysis: Analysis) -> list[pb.Finding]:
     """Return what is found."""
-    return list((await analysis.stub.ListFindings(pb.ListFindingsRequest())).findings)
+    return list((await analysis.stub.ListFindings(pb.ListFindingsRequest(view=pb.FINDING_VIEW_FULL))).findings)
 
 
 async def test_a_finding_carries_what_the_other_node_sees_and_the_group_agreed_on(

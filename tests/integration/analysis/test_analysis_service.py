@@ -58,7 +58,7 @@ async def until_serving(analysis: Analysis, *, serving: bool = True) -> None:
 
 async def listed(analysis: Analysis) -> list[str]:
     """Return the names of the findings."""
-    response = await analysis.stub.ListFindings(pb.ListFindingsRequest())
+    response = await analysis.stub.ListFindings(pb.ListFindingsRequest(view=pb.FINDING_VIEW_FULL))
     return [finding.orchestrator_code for finding in response.findings]
 
 
@@ -133,11 +133,15 @@ async def test_a_structure_warning_is_listed_without_a_finding(analysis: Analysi
     await until_serving(analysis)
 
     async def informational() -> list[pb.Finding]:
-        response = await analysis.stub.ListFindings(pb.ListFindingsRequest(min_severity=pb.SEVERITY_INFO))
+        request = pb.ListFindingsRequest(min_severity=pb.SEVERITY_INFO, view=pb.FINDING_VIEW_FULL)
+        response = await analysis.stub.ListFindings(request)
         return list(response.findings)
 
     (finding,) = await eventually(informational, within=10)
     assert list(finding.orchestrator_warnings) == ["MultipleMajorVersionsLoggingReplicasStructureWarning"]
+    (basic,) = (await analysis.stub.ListFindings(pb.ListFindingsRequest(min_severity=pb.SEVERITY_INFO))).findings
+    assert basic.description == finding.description
+    assert not basic.orchestrator_warnings
     assert not finding.actionable
 
 

@@ -479,7 +479,7 @@ async def test_primary_is_told_under_the_name_that_its_cluster_was_given(group: 
         await leader.state.PublishPrimary(publication(token, cluster_id, "db1", alias="db1:3306"), timeout=5)
         stream = leader.primary_service.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         await read(stream)
-        naming = registry_pb2.SetClusterNameRequest(request_id=new_id(), owner="ada", cluster_id=cluster_id, alias=name)
+        naming = registry_pb2.SetClusterNameRequest(request_id=new_id(), owner="ada", cluster=cluster_id, alias=name)
         await leader.registry.SetClusterName(naming, timeout=5)
 
         async def told() -> bool:
@@ -495,7 +495,7 @@ async def test_primary_is_told_under_the_name_that_its_cluster_was_given(group: 
         ).primaries
         assert name in {each.alias for each in listed}
 
-        forgetting = registry_pb2.DeleteClusterNameRequest(request_id=new_id(), owner="ada", cluster_id=cluster_id)
+        forgetting = registry_pb2.DeleteClusterNameRequest(request_id=new_id(), owner="ada", cluster=cluster_id)
         await leader.registry.DeleteClusterName(forgetting, timeout=5)
 
         async def told_as_before() -> bool:

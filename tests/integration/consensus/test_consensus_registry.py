@@ -85,10 +85,10 @@ async def test_downtime_ends_by_itself_though_nobody_writes(
     registry: RegistryServiceAsyncStub,
 ) -> None:
     cluster_id = new_id()
-    await registry.BeginDowntime(pb.BeginDowntimeRequest(cluster_id=cluster_id, duration=seconds(0.2), **origin()))
+    await registry.BeginDowntime(pb.BeginDowntimeRequest(cluster=cluster_id, duration=seconds(0.2), **origin()))
 
     async def gone() -> bool:
-        return not (await registry.ListDowntimes(pb.ListDowntimesRequest(cluster_id=cluster_id))).downtimes
+        return not (await registry.ListDowntimes(pb.ListDowntimesRequest(cluster=cluster_id))).downtimes
 
     await eventually(gone, within=5)
 
@@ -115,7 +115,7 @@ async def test_rules_tags_pools_names_and_settings_are_kept(
     pool = await registry.SetPool(pb.SetPoolRequest(name="readers", instances=[at("r2"), at("r1")], **origin()))
     assert [key_from_proto(endpoint).host for endpoint in pool.pool.instances] == ["r1", "r2"]
     cluster_id = new_id()
-    name = await registry.SetClusterName(pb.SetClusterNameRequest(cluster_id=cluster_id, alias="shop", **origin()))
+    name = await registry.SetClusterName(pb.SetClusterNameRequest(cluster=cluster_id, alias="shop", **origin()))
     setting = await registry.SetSetting(pb.SetSettingRequest(name="brake.period", value="1h", **origin()))
 
     only_r1 = at("r1")
@@ -128,15 +128,13 @@ async def test_rules_tags_pools_names_and_settings_are_kept(
     assert list(names.cluster_names) == [name.cluster_name]
     assert setting.setting in (await registry.ListSettings(pb.ListSettingsRequest())).settings
 
-    taken = await refusal(
-        registry.SetClusterName(pb.SetClusterNameRequest(cluster_id=new_id(), alias="shop", **origin()))
-    )
+    taken = await refusal(registry.SetClusterName(pb.SetClusterNameRequest(cluster=new_id(), alias="shop", **origin())))
     assert (taken.reason, taken.metadata["cluster_id"]) == ("ALIAS_TAKEN", cluster_id)
     for deleted in (
         registry.DeletePromotionRule(pb.DeletePromotionRuleRequest(instance=only_r1, **origin())),
         registry.DeleteTag(pb.DeleteTagRequest(instance=only_r1, name="rack", **origin())),
         registry.DeletePool(pb.DeletePoolRequest(name="readers", **origin())),
-        registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, **origin())),
+        registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster=cluster_id, **origin())),
         registry.DeleteSetting(pb.DeleteSettingRequest(name="brake.period", **origin())),
     ):
         await deleted
@@ -164,12 +162,12 @@ async def test_concurrent_updates_of_different_fields_are_all_kept(registry: Reg
 
 async def test_validated_update_is_applied_unless_the_item_has_changed(registry: RegistryServiceAsyncStub) -> None:
     cluster_id = new_id()
-    naming = pb.SetClusterNameRequest(cluster_id=cluster_id, alias="blog", domain="blog.example", **origin())
+    naming = pb.SetClusterNameRequest(cluster=cluster_id, alias="blog", domain="blog.example", **origin())
     stored = (await registry.SetClusterName(naming)).cluster_name
-    request = pb.SetClusterNameRequest(cluster_id=cluster_id, alias="news", validate_only=True, **origin())
+    request = pb.SetClusterNameRequest(cluster=cluster_id, alias="news", validate_only=True, **origin())
     validated = (await registry.SetClusterName(request)).cluster_name
     assert (validated.alias, validated.domain, validated.etag) == ("news", "blog.example", stored.etag)
-    await registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, validate_only=True))
+    await registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster=cluster_id, validate_only=True))
     assert stored in (await registry.ListClusterNames(pb.ListClusterNamesRequest())).cluster_names
 
     request.validate_only, request.etag = False, validated.etag
@@ -178,12 +176,12 @@ async def test_validated_update_is_applied_unless_the_item_has_changed(registry:
     request.request_id = new_id()
     for call in (
         registry.SetClusterName(request),
-        registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, etag=stored.etag)),
+        registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster=cluster_id, etag=stored.etag)),
     ):
         stale = await refusal(call)
         assert (stale.code, stale.reason) == (grpc.StatusCode.ABORTED, "ITEM_CHANGED")
         assert stale.metadata["etag"] == renamed.etag
-    await registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, etag=renamed.etag))
+    await registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster=cluster_id, etag=renamed.etag))
 
 
 async def test_contradictory_policy_is_refused_when_it_is_set(

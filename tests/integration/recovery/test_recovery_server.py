@@ -71,7 +71,10 @@ async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
     listed = await served.stub.ListRecoveries(pb.ListRecoveriesRequest(cluster="shop"))
     assert [each.recovery_id for each in listed.recoveries] == [REQUEST]
     got = (await served.stub.GetRecovery(pb.GetRecoveryRequest(recovery_id=REQUEST))).recovery
-    assert got.successor == "a:3306"
+    assert got.successor == listed.recoveries[0].successor == "a:3306"
+    assert not listed.recoveries[0].steps
+    full = await served.stub.ListRecoveries(pb.ListRecoveriesRequest(view=pb.RECOVERY_VIEW_FULL))
+    assert list(full.recoveries) == [got]
     assert [step.number for step in got.steps] == list(range(1, len(got.steps) + 1))
     assert [step.kind for step in got.steps][-1] == pb.STEP_KIND_VERIFY
     assert got.loss.state == pb.Loss.STATE_UNKNOWN
@@ -151,6 +154,9 @@ async def test_blockers_are_listed_with_their_reason(served: Served) -> None:
     assert [(each.instance, each.blocker) for each in blocked] == [("p:3306", pb.BLOCKER_NOT_LEADER)]
     assert "n2:14053" in blocked[0].reason
     assert blocked[0].HasField("since_time")
+    full = await served.stub.ListBlockers(pb.ListBlockersRequest(view=pb.BLOCKER_VIEW_FULL), metadata=(NEVER,))
+    assert full.blocked[0].gates
+    assert not blocked[0].gates
 
 
 async def test_health_is_not_serving_until_somebody_says_so(served: Served) -> None:

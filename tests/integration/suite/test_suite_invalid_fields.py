@@ -1,4 +1,4 @@
-"""Every public method of a real node reports all invalid fields of a request in one error."""
+"""Every public method reports all invalid fields of a request in one error, and takes clusters by name."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from grpc_status import rpc_status
 
 from services.shared.runtime.contract import contract_files, public_method_descriptors
 from services.shared.runtime.nodes import Service
-from services.shared.runtime.roles import INTERNAL_SERVICES
+from services.shared.runtime.status import parse_error
+from tests.support.command_line import primacy
 from tests.support.lab import Lab
 from tests.support.suite import Suite
 
@@ -24,7 +25,7 @@ _TIME: Final = {"seconds": 2**40}
 _MEMBER: Final = {"member_id": 2**63, "raft_endpoint": "node4", "api_endpoint": "node4", "preference": 101}
 INVALID: Final[dict[str, Any]] = {
     **dict.fromkeys(("instance", "source", "successor", "expected_successor"), "db1:port"),
-    **dict.fromkeys(("request_id", "recovery_id", "cluster_id"), "no UUID"),
+    **dict.fromkeys(("request_id", "recovery_id"), "no UUID"),
     **dict.fromkeys(("owner", "reason", "channel", "domain"), "two\nlines"),
     **dict.fromkeys(("timeout", "catch_up_timeout", "delay", "hold", "expire_after"), _DURATION),
     **dict.fromkeys(("at_time", "begin_time", "end_time", "since_time", "until_time"), _TIME),
@@ -64,8 +65,62 @@ async def test_every_public_method_reports_all_invalid_fields(lab: Lab, tmp_path
         for path, method in public_method_descriptors().items():
             request_type = messages[method.input_type.removeprefix(".")]
             fields = {name: value for name, value in INVALID.items() if name in request_type.DESCRIPTOR.fields_by_name}
-            if fields and path.split("/")[1] not in INTERNAL_SERVICES:
+            if fields:
                 request = request_type(**fields)
                 unreported[path] = invalid_paths(request) - await reported_paths(channel, path, request)
     assert len(unreported) > 80
     assert {path: fields for path, fields in unreported.items() if fields} == {}
+
+
+def requests_about(cluster: str, replica: str) -> dict[str, Any]:
+    """Return a valid request for each public method that takes a cluster, by path. Only the last changes much."""
+    common = {"cluster": cluster, "validate_only": True, "reason": "test", "alias": "blog", "client_id": "test"}
+    special: dict[str, dict[str, Any]] = {
+        "SetPolicy": {"policy": {"cluster_id": cluster, "mode": "MODE_ACT"}},
+        "DeletePolicy": {"policy": {"cluster_id": cluster}},
+        **{name: {"instance": replica} for name in ("AddServer", "StartRebuild", "Drain", "Undrain")},
+    }
+    messages, requests = GetMessages(contract_files()), {}
+    for path, method in sorted(public_method_descriptors().items(), key=lambda item: item[0].endswith("ForgetCluster")):
+        request_type = messages[method.input_type.removeprefix(".")]
+        names = request_type.DESCRIPTOR.fields_by_name
+        assert [name for name in names if "cluster" in name] in ([], ["cluster"]), path
+        if "cluster" in names or method.name in special:
+            fields = {name: value for name, value in common.items() if name in names}
+            requests[path] = request_type(**fields, **special.get(method.name, {}))
+    return requests
+
+
+async def refusal_of(channel: Any, path: str, request: Any) -> str:
+    """Return the reason for which a call fails before its first response; empty if it does not."""
+    call = channel.unary_stream(path)(request.SerializeToString(), timeout=30)
+    try:
+        await call.read()
+    except grpc.aio.AioRpcError as error:
+        return parse_error(error).reason or error.code().name
+    finally:
+        call.cancel()
+    return ""
+
+
+async def test_every_public_method_takes_a_cluster_by_its_name(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1")
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet, within=120)
+        node, replica = suite.node(1), fleet["r1"].endpoint
+        assert (await primacy("name", "set", replica, "shop", "--nodes", str(node.node))).code == 0
+        channel = node.channel(Service.RECOVERY)
+
+        async def refusals(cluster: str, *, but: str = "") -> dict[str, str]:
+            requests = {path.rpartition("/")[2]: (path, ask) for path, ask in requests_about(cluster, replica).items()}
+            return {name: await refusal_of(channel, *call) for name, call in requests.items() if name != but}
+
+        unknown = await refusals("nothing")
+        by_member, by_name = await refusals(replica, but="ForgetCluster"), await refusals("shop")
+    assert len(unknown) > 35
+    # GetEpoch reports 0 for a name without a primary.
+    assert {name: reason for name, reason in unknown.items() if reason != "CLUSTER_UNKNOWN"} == {"GetEpoch": ""}
+    not_taken = ("CLUSTER_UNKNOWN", "INVALID_FIELD")
+    assert [name for name, reason in by_name.items() if reason in not_taken] == []
+    # Applications must not follow a server that is moved to another cluster.
+    assert [name for name, reason in by_member.items() if reason in not_taken] == ["GetPrimary", "WatchPrimary"]

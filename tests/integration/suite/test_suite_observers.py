@@ -51,7 +51,9 @@ async def nobody_acts_and_all_say_why(
     suite: Suite, fleet: Fleet, leader: SuiteNode, others: Sequence[SuiteNode]
 ) -> None:
     async def held_back() -> recovery_pb2.BlockedFinding:
-        answer = await leader.recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=5)
+        answer = await leader.recovery.ListBlockers(
+            recovery_pb2.ListBlockersRequest(view=recovery_pb2.BLOCKER_VIEW_FULL), timeout=5
+        )
         (blocked,) = answer.blocked
         assert blocked.blocker == recovery_pb2.BLOCKER_OBSERVERS
         assert "waiting for the other nodes" not in blocked.reason
@@ -136,7 +138,9 @@ async def misses_replication(node: SuiteNode, primary: LabInstance) -> bool:
 
 async def disagrees(node: SuiteNode) -> bool:
     """Return whether a node tells that the nodes do not see the same of one instance, naming every node."""
-    request = analysis_pb2.ListFindingsRequest(min_severity=analysis_pb2.SEVERITY_INFO)
+    request = analysis_pb2.ListFindingsRequest(
+        min_severity=analysis_pb2.SEVERITY_INFO, view=analysis_pb2.FINDING_VIEW_FULL
+    )
     kind = analysis_pb2.FINDING_KIND_OBSERVERS_DISAGREE
     found = (await node.analysis.ListFindings(request, timeout=5)).findings
     return [each.description.count(" finds ") > 1 for each in found if each.kind == kind] == [True]

@@ -70,7 +70,7 @@ async def _topology(node: SuiteNode, messages: list[Any]) -> None:
             instances.pop(endpoint, None)
         for cluster_id in delta.removed_cluster_ids:
             clusters.pop(cluster_id, None)
-    _assert_same(instances.values(), (await _call(node, "ListInstances")).instances)
+    _assert_same(instances.values(), (await _call(node, "ListInstances", view="INSTANCE_VIEW_FULL")).instances)
     _assert_same(clusters.values(), (await _call(node, "ListClusters")).clusters)
 
 
@@ -92,7 +92,7 @@ async def _first_message(node: SuiteNode, method_name: str) -> Any:
 
 
 async def _findings(node: SuiteNode, messages: list[Any]) -> None:
-    listed = await _call(node, "ListFindings", min_severity="SEVERITY_INFO")
+    listed = await _call(node, "ListFindings", min_severity="SEVERITY_INFO", view="FINDING_VIEW_FULL")
     _assert_same(_sum_by_instance(messages), listed.findings)
     clusters = {cluster.cluster_id: cluster for message in messages for cluster in message.clusters}
     existing = (cluster for cluster in clusters.values() if cluster.conditions)

@@ -108,11 +108,14 @@ class Api:
     async def recoveries(self) -> list[recovery_pb2.Recovery]:
         """Return the latest recoveries, newest first."""
         response = recovery_pb2.ListRecoveriesResponse()
-        return list((await self._call("RecoveryService/ListRecoveries", response, pageSize=12)).recoveries)
+        listed = await self._call("RecoveryService/ListRecoveries", response, pageSize=12, view="RECOVERY_VIEW_FULL")
+        return list(listed.recoveries)
 
     async def findings(self) -> list[analysis_pb2.Finding]:
         """Return the warnings and critical findings, including pending ones."""
-        response = await self._call("AnalysisService/ListFindings", analysis_pb2.ListFindingsResponse())
+        response = await self._call(
+            "AnalysisService/ListFindings", analysis_pb2.ListFindingsResponse(), view="FINDING_VIEW_FULL"
+        )
         return [finding for finding in response.findings if finding.severity >= analysis_pb2.SEVERITY_WARNING]
 
     async def health(self) -> health_pb2.FleetHealth:

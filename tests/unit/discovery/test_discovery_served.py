@@ -228,6 +228,15 @@ async def test_instances_are_filtered(served: Served) -> None:
         assert [key_from_proto(one.endpoint).host for one in response.instances] == found, name
 
 
+async def test_instances_are_listed_briefly_unless_the_full_view_is_requested(served: Served) -> None:
+    *_, basic = (await served.stub.ListInstances(pb.ListInstancesRequest())).instances
+    *_, full = (await served.stub.ListInstances(pb.ListInstancesRequest(view=pb.INSTANCE_VIEW_FULL))).instances
+    assert (basic.endpoint, basic.channels[0].source) == (full.endpoint, full.channels[0].source)
+    assert basic.reading.last_check_valid
+    assert full.HasField("first_seen_time")
+    assert not basic.HasField("first_seen_time")
+
+
 async def test_clusters_are_found_and_forgotten_by_id_and_alias(served: Served) -> None:
     cluster = (await served.stub.GetCluster(pb.GetClusterRequest(cluster="p:3306"), timeout=10)).cluster
     assert (await served.stub.GetCluster(pb.GetClusterRequest(cluster=cluster.cluster_id))).cluster == cluster

@@ -121,6 +121,19 @@ async def test_lists_omit_servers_that_cannot_serve_their_purpose() -> None:
         assert (await fetch(port, "/api/heuristic-cluster-pool-lag/shop/web")).json["Details"] == 1
 
 
+@pytest.mark.parametrize("route", ["cluster-osc-replicas", "cluster-osc-slaves"])
+async def test_schema_changes_watch_the_two_replicas_that_lag_most_in_each_data_centre(route: str) -> None:
+    replicas = [server(f"{site}{lag_s}", "db1") for site in ("east", "west") for lag_s in (1, 2, 3)]
+    for replica in replicas:
+        replica.depth, replica.data_center = 1, replica.endpoint[:4]
+        replica.channels[0].lag.seconds = int(replica.endpoint[4])
+    discovery = KnownFleet()  # type: ignore[abstract]
+    discovery.snapshot = pb.TopologySnapshot(clusters=SNAPSHOT.clusters, instances=[server("db1"), *replicas])
+    async with gateway(discovery) as (port, _):
+        listed = (await fetch(port, f"/api/{route}/shop")).json
+    assert {instance["Key"]["Hostname"] for instance in listed} == {"east2", "east3", "west2", "west3"}
+
+
 async def test_client_signs_in_with_a_token_and_fails_when_it_is_refused(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     node, operator, viewer = authority.issue("node1"), f"{TOKEN_PREFIX}operator", f"{TOKEN_PREFIX}viewer"

@@ -20,7 +20,7 @@ from services.gateway.settings import GatewaySettings
 from services.shared.runtime.callers import PRESENTED_CALLER, current_caller
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.roles import REQUIRED, Role
+from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED
 from services.shared.runtime.settings import ServiceSettings
 from tests.support.certificates import Authority, bearer_token, trust_of, trust_state
 from tests.support.eventually import eventually
@@ -86,9 +86,7 @@ async def gateway(
 
 
 def test_every_method_that_people_may_call_is_public() -> None:
-    public = {
-        name for name, role in REQUIRED.items() if name.startswith("/primacy.") and role not in (Role.NODE, Role.AGENT)
-    }
+    public = {name for name in REQUIRED if name.startswith("/primacy.") and name.split("/")[1] not in INTERNAL_SERVICES}
     assert set(public_methods()) == public
 
 

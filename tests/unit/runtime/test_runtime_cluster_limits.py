@@ -35,9 +35,9 @@ CLUSTERS = {"db1:3306": "shop1", "shop1": "shop1", "db9:3306": "billing", "billi
         ("recovery", policy_pb2.AcknowledgeRequest(cluster="shop1", all=True), set()),
         ("recovery", recovery_pb2.CancelRecoveryRequest(recovery_id="r"), set()),
         ("topology", topology_pb2.RepointRequest(instance=DB1, source=DB2), {"db1:3306", "db2:3306"}),
-        ("registry", registry_pb2.BeginDowntimeRequest(cluster_id="c"), {"c"}),
+        ("registry", registry_pb2.BeginDowntimeRequest(cluster="c"), {"c"}),
         ("registry", registry_pb2.SetPoolRequest(name="p", instances=[DB1]), set()),
-        ("registry", registry_pb2.SetClusterNameRequest(cluster_id="c", alias="shop9"), set()),
+        ("registry", registry_pb2.SetClusterNameRequest(cluster="c", alias="shop9"), set()),
     ],
 )
 def test_clusters_that_a_request_names(service: str, request_: Message, names: set[str]) -> None:

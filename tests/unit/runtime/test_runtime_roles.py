@@ -13,6 +13,9 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf.descriptor_pb2 import MethodOptions
+from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
+from grpc_reflection.v1alpha.reflection_pb2_grpc import ServerReflectionStub
+from primacy.analysis.v1 import verdict_pb2, verdict_pb2_grpc
 from primacy.consensus.v1.state_pb2 import TrustState
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
@@ -100,6 +103,37 @@ async def serving(
         yield port
     finally:
         await server.stop()
+
+
+class Verdicts(verdict_pb2_grpc.VerdictServiceServicer):
+    """An internal service that only reads."""
+
+    async def WatchVerdicts(self, request: Any, context: Any) -> AsyncIterator[verdict_pb2.WatchVerdictsResponse]:
+        yield verdict_pb2.WatchVerdictsResponse()
+
+
+async def test_internal_service_is_served_to_nodes_only_and_is_not_in_reflection(tmp_path: Path) -> None:
+    authority, name = Authority(tmp_path), "primacy.analysis.v1.VerdictService"
+    own = authority.issue("node1")
+    server = GrpcServer(settings_of(own), "analysis.primacy", {}, [name])
+    verdict_pb2_grpc.add_VerdictServiceServicer_to_server(Verdicts(), server.grpc)
+    port, request = server.listen("127.0.0.1:0"), verdict_pb2.WatchVerdictsRequest()
+    await server.start()
+    try:
+        async with secure_channel(port, own) as node, secure_channel(port, authority.issue("ann", "admin")) as admin:
+            await verdict_pb2_grpc.VerdictServiceStub(node).WatchVerdicts(request).read()
+            with pytest.raises(grpc.aio.AioRpcError, match="needs the role node"):
+                await verdict_pb2_grpc.VerdictServiceStub(admin).WatchVerdicts(request).read()
+            questions = [
+                ServerReflectionRequest(list_services=""),
+                *(ServerReflectionRequest(file_containing_symbol=service) for service in INTERNAL_SERVICES),
+            ]
+            reflection: Any = ServerReflectionStub(admin)  # type: ignore[arg-type]
+            listing, *described = [answer async for answer in reflection.ServerReflectionInfo(iter(questions))]
+    finally:
+        await server.stop()
+    assert name not in {service.name for service in listing.list_services_response.service}
+    assert all(answer.HasField("error_response") for answer in described)
 
 
 async def test_new_connections_see_a_renewed_certificate(tmp_path: Path) -> None:

@@ -128,16 +128,18 @@ async def show_list(
 async def set_subject(suite: Suite, request: Any, subject: str) -> None:
     """Complete a request with the instance (`host:port`) or cluster that the user named, or raise `CtlError`."""
     known = request.DESCRIPTOR.fields_by_name
-    if "cluster_id" in known and "instance" not in known:
-        request.cluster_id = await _resolve_cluster(suite, subject)
+    if "cluster" in known and "instance" not in known:
+        request.cluster = await _resolve_cluster(suite, subject)
         return
     scope = request.policy if "policy" in known else request
     if names_instance(subject):
         scope.instance = parse_endpoint(subject)
     elif "policy" in known and subject == "fleet":
         scope.fleet = True
-    else:
+    elif "policy" in known:
         scope.cluster_id = await _resolve_cluster(suite, subject)
+    else:
+        scope.cluster = await _resolve_cluster(suite, subject)
 
 
 async def _resolve_cluster(suite: Suite, text: str) -> str:

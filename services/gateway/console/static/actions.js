@@ -16,7 +16,8 @@ const operator = () => fleet.caller?.name ?? '';
 const clusterOf = (name) => get('server', name)?.cluster;
 
 /** Return a server or a cluster as the scope of a request. */
-export const scopeOf = (name) => (/:\d+$/.test(name) ? { instance: name } : { clusterId: clusterId(name) });
+export const scopeOf = (name) => (/:\d+$/.test(name) ? { instance: name } : { cluster: clusterId(name) });
+const policyScope = (name) => (scopeOf(name).instance ? { instance: name } : { clusterId: clusterId(name) });
 
 async function begin(action) {
   current = { ...action, phase: action.plan ? 'planning' : 'planned', id: crypto.randomUUID?.() ?? uuid() };
@@ -340,7 +341,7 @@ export const setMode = (name, mode) =>
       call('RegistryService/SetPolicy', {
         ...given,
         owner: operator(),
-        policy: { ...(name === 'fleet' ? { fleet: true } : scopeOf(name)), mode: `MODE_${mode.toUpperCase()}` },
+        policy: { ...(name === 'fleet' ? { fleet: true } : policyScope(name)), mode: `MODE_${mode.toUpperCase()}` },
         update_mask: 'mode,expireAfter', // The mode does not expire, as with `primacy policy set`.
       }),
   });

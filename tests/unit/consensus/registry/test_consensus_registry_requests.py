@@ -41,7 +41,7 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
         ("downtime", pb.BeginDowntimeRequest(instance=DB1, **ORIGIN), pb.EndDowntimeRequest, "instance:db1:3306"),
         (
             "downtime",
-            pb.BeginDowntimeRequest(cluster_id=CLUSTER.upper(), **ORIGIN),
+            pb.BeginDowntimeRequest(cluster=CLUSTER.upper(), **ORIGIN),
             pb.EndDowntimeRequest,
             f"cluster:{CLUSTER}",
         ),
@@ -61,7 +61,7 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
         ("pool", pb.SetPoolRequest(name="readers", instances=[DB1], **ORIGIN), pb.DeletePoolRequest, "readers"),
         (
             "cluster_name",
-            pb.SetClusterNameRequest(cluster_id=CLUSTER, alias="shop", **ORIGIN),
+            pb.SetClusterNameRequest(cluster=CLUSTER, alias="shop", **ORIGIN),
             pb.DeleteClusterNameRequest,
             CLUSTER,
         ),
@@ -126,7 +126,7 @@ def _refused_field(kind: str, request: Message) -> str:
 
 
 def test_cluster_cannot_have_the_name_of_a_server() -> None:
-    request = pb.SetClusterNameRequest(cluster_id=CLUSTER, alias="db1:3306", **ORIGIN)
+    request = pb.SetClusterNameRequest(cluster=CLUSTER, alias="db1:3306", **ORIGIN)
     with pytest.raises(InvalidField, match="alias: has the form of an endpoint"):
         put_from_request(KINDS["cluster_name"], request)
 
