@@ -60,6 +60,7 @@ class _Promotion:
     gated_boot_id: int | None = None
     """The start of that server's host, if its agent had closed the gate when the record was closed."""
     is_proven_lossless: bool = False
+    assumes_no_restart: bool = False
 
 
 @dataclass(eq=False)
@@ -105,15 +106,19 @@ class Checker:
         cluster, row = self.cluster_of(server), transaction.row
         assert row is not None
         is_published, now_s = server is cluster.published, self.world.now_s
+        is_as_started = server.origin is Origin.START and not server.variables.source_enabled
+        after_restart = server.release.mariadb and server.process_id > 1 and is_as_started
         cluster.writes[row] = Write(
-            transaction, server, server.process_id, now_s, is_published, server.is_shutting_down
+            transaction, server, server.process_id, now_s, is_published, server.is_shutting_down, after_restart
         )
         self._written_s[server] = now_s
         if server is cluster.rightful and not cluster.lacking_on(server):
             cluster.owed.add(row)
         elif server is not cluster.rightful and server.origin is not Origin.PERSON and not server.is_shutting_down:
             for promotion in list(self._promotions.values())[-1:]:
-                is_same = promotion.process_id == server.process_id
+                is_same = promotion.process_id == server.process_id and not (
+                    after_restart and promotion.assumes_no_restart
+                )
                 is_covered = promotion.replaced is server and (is_same or self._is_admitted_early(server, promotion))
                 if is_covered and promotion.is_proven_lossless and row not in cluster.rightful.data.rows:
                     self.violate(Violation.FALSE_NO_LOSS, f"{server} acknowledges a write after it was replaced")
@@ -163,11 +168,12 @@ class Checker:
             if self._duration_s(("writable", member)) > _NOTICE_S and not member.channel.replicates:
                 self.violate(Violation.SECOND_WRITER_ENABLED, f"{server} is made writable beside {member}")
             is_donor = server.has_filter or not member.has_filter  # A filter changes the transactions in a binary log.
-            if (
-                recovery.requested_successor is None
-                and is_donor
-                and (rows := cluster.lacking_on(server) & member.data.rows)
-            ):
+            is_unnamed = recovery.requested_successor is None
+            if is_unnamed and is_donor and (rows := cluster.lacking_on(server) & member.data.rows):
+                is_detached = member.data.channel is None and member not in (cluster.published, cluster.rightful)
+                stated = _among(map(cluster.writes.__getitem__, rows), recovery.loss.gtid_set if recovery.loss else "")
+                if is_detached and not is_automatic and len(stated) == len(rows):
+                    continue  # An operator accepts the stated loss, and the replaced primary keeps its rows.
                 is_chosen = member is cluster.rightful and member is not cluster.published
                 evidence = f"{server} is made writable without {len(rows)} acknowledged writes that {member} has"
                 self.violate(Violation.SECOND_PROMOTION if is_chosen else Violation.AVOIDABLE_LOSS, evidence)
@@ -246,9 +252,11 @@ class Checker:
         self.coverage.count_recovery(recovery)
         if promotion is not None and loss is not None and loss.state is not LossState.UNKNOWN:
             promotion.is_proven_lossless = loss.state is LossState.PROVEN_NONE
+            promotion.assumes_no_restart = "if it restarts unseen" in loss.proof
             if promotion.replaced is not None and promotion.replaced.gate_until_s > self.world.now_s:
                 promotion.gated_boot_id = promotion.replaced.boot_id
             claimed = [write for write in promotion.lost if write.was_published and not write.in_shutdown]
+            claimed = [write for write in claimed if not (write.after_restart and promotion.assumes_no_restart)]
             if unstated := len(claimed) - len(_among(claimed, loss.gtid_set)):
                 violation = Violation.FALSE_NO_LOSS if promotion.is_proven_lossless else Violation.LOSS_ABOVE_BOUND
                 self.violate(violation, f"{unstated} acknowledged writes are missing, although {loss.proof}")

@@ -23,6 +23,7 @@ class Write:
     Attributes:
         was_published: The server was the published primary then.
         in_shutdown: A normal shutdown ended its wait for a replica; a proof of no loss states that it assumes none.
+        after_restart: A restarted MariaDB acknowledged it alone, as its option file allows; see the same proof.
     """
 
     transaction: Transaction
@@ -31,6 +32,7 @@ class Write:
     time_s: float
     was_published: bool
     in_shutdown: bool
+    after_restart: bool
 
 
 @dataclass(eq=False)

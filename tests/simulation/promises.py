@@ -69,6 +69,7 @@ async def kill_as_announced(fleet: Fleet, victim: Server, ahead: Server) -> None
     others = [replica for replica in direct_replicas(fleet, primary) if replica not in (ahead, victim)]
     world.note(f"kill {victim} of the healthy cluster, with {ahead} ahead")
     checker.coverage.count("claims", "promise")
+    cluster.owed -= cluster.destroyed  # The verdict is about this failure, not about an earlier power cut.
     checker.on_fault()
     with ExitStack() as cuts:
         for replica in others:

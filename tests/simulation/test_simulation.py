@@ -67,6 +67,9 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         ),
         pytest.param(4204, Violation.FALSE_HEALTHY, id="a restored former primary skips its own transactions"),
         pytest.param(7109, Violation.USELESS_REMEDY, id="a primary that restarts writable keeps its restored channel"),
+        pytest.param(7052, Violation.USELESS_REMEDY, id="a replica resumes in a log that is out of order"),
+        pytest.param(7069, Violation.FALSE_NO_LOSS, id="a power cut during a switchover of unsynced servers"),
+        pytest.param(4512, Violation.FALSE_NO_LOSS, id="a silent primary restarts before its failover"),
     ],
 )
 def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:

@@ -352,6 +352,7 @@ class Recoveries:
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
         policy = self._node.policies.planning(recovery.cluster_id)
         side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.terms)
+        member = self._node.state.member_at(recovery.cluster_id, recovery.failed)
         machine = RecoveryMachine(
             recovery,
             self._node.drain_timeout,
@@ -359,6 +360,7 @@ class Recoveries:
             side_effects,
             self._node.state.former_primaries(recovery.cluster_id),
             has_agent=self._node.agents.watches(recovery.failed),
+            recorded_position=member.had if member is not None else "",
         )
         return RecoveryRunner(self._node, machine, guard)
 

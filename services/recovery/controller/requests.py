@@ -26,6 +26,7 @@ from services.recovery.controller.new_recoveries import (
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
+from services.recovery.core.cluster.record import resumes_out_of_order
 from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.change import (
@@ -56,7 +57,6 @@ from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of
-from services.shared.mysql.extra_transactions import is_logged_out_of_order
 from services.shared.registry.policy import Durability
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
 from services.shared.topology.codes import code_for
@@ -247,8 +247,10 @@ class Requests:
             reason = f"another server has the address of the primary {listed.endpoint}: see `primacy blockers`"
             return refused(situation, (), PlanRefusal.VETO, reason)
         primary = instance_of(snapshot, present) if present and situation.kind is RecoveryKind.REJOIN else None
-        if primary is not None and is_logged_out_of_order(primary, situation.primary, situation.recorded_position):
-            reason = f"{present} has logged transactions of this server after its own, which the server would then skip"
+        if primary is not None and resumes_out_of_order(listed, snapshot, situation.primary, primary):
+            reason = (
+                f"{present} has logged transactions of a former primary after its own, and this server would skip some"
+            )
             return refused(situation, (), PlanRefusal.VETO, f"{reason}: `primacy rebuild {situation.failed}`")
         records = [record for record in self._state.records.values() if record.recovery.failed == situation.failed]
         newest = max(

@@ -192,7 +192,7 @@ class Situation:
 
     def about(self, member: Member | None) -> Situation:
         """Return the situation with what the record says of the member at the address of `failed`, if there is one."""
-        return replace(self, failed_uuid=member.server_uuid, recorded_position=member.position) if member else self
+        return replace(self, failed_uuid=member.server_uuid, recorded_position=member.had) if member else self
 
     @property
     def primary(self) -> Instance:

@@ -125,23 +125,31 @@ def newest_by_server(positions: str) -> dict[tuple[int, int], int]:
     return newest
 
 
-def is_logged_out_of_order(primary: Instance, former: Instance, promoted_state: str) -> bool:
-    """Return whether a MariaDB primary has logged a transaction of its predecessor after one of its own.
+def would_skip(server: Instance, primary: Instance, former: Instance, promoted_state: str) -> bool:
+    """Return whether a MariaDB server would miss transactions if it resumed from a primary at its position.
 
-    That happens if a power cut restores its channel. A replica resumes after its last GTID, so the predecessor would
-    never receive what lies before that one in the log.
+    A power cut can restore the channel of a promoted server, which then logs transactions of its predecessor after its
+    own. A replica resumes after its last GTID. If it has that one from the predecessor itself, it never receives what
+    lies before it in the primary's log.
 
     Args:
-        promoted_state: `gtid_binlog_state` of the primary when it replaced `former`; empty = not known.
+        former: A former primary.
+        promoted_state: `gtid_binlog_state` of the server that replaced `former`, at that time; empty = not known.
     """
     if primary.mariadb_gtid_state is None or not promoted_state or primary.server_id == former.server_id:
         return False
     logged, before = newest_by_server(primary.mariadb_gtid_state.binlog_state), newest_by_server(promoted_state)
-    return any(
-        number > before[domain, writer] and logged.get((domain, primary.server_id), 0) > before[domain, writer]
-        for (domain, writer), number in logged.items()
-        if writer == former.server_id and (domain, writer) in before
-    )
+    for (domain, writer), number in newest_by_server(server.executed_gtid_set).items():
+        inherited = before.get((domain, writer))
+        if (
+            writer == former.server_id
+            and inherited is not None
+            and inherited < min(number, logged.get((domain, writer), 0))
+        ):
+            promoted_at = max(last for (other, _), last in before.items() if other == domain)
+            if any(other == domain and by != writer and last > promoted_at for (other, by), last in logged.items()):
+                return True
+    return False
 
 
 def _executed(instance: Instance) -> GtidSet | None:

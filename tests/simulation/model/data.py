@@ -222,8 +222,14 @@ class Data:
             foreign = (transaction for transaction in reversed(self.history) if transaction.server_id != server_id)
             self.replicated = next(foreign, None)
 
-    def lose_channel_changes(self, since_s: float) -> None:
-        self.channel_history[1:] = [change for change in self.channel_history[1:] if change[0] <= since_s]
+    def lose_channel_changes(self, since_s: float, synced_s: float) -> None:
+        """Lose the changes after a moment, except a removal before the last sync of the binary log.
+
+        That sync commits the journal of the file system, which has the deletion of `master.info`, but not its content.
+        """
+        removals = (time_s for time_s, info in self.channel_history if info is None and time_s < synced_s)
+        kept_s = max([since_s, *removals])
+        self.channel_history[1:] = [change for change in self.channel_history[1:] if change[0] <= kept_s]
 
     def snapshot(self) -> Data:
         """Return an independent copy with the same identity, as a snapshot of the volume has."""

@@ -212,7 +212,8 @@ class Server:
             self.has_lost_data = True
             self.data.lose_transactions(self.world.now_s - _UNFLUSHED_S, self.server_id)
         if not self.release.syncs_channel:
-            self.data.lose_channel_changes(self.world.now_s - _DIRTY_S)
+            synced_s = self.data.logged_s[-1] if self.flushes and self.data.logged_s else 0.0
+            self.data.lose_channel_changes(self.world.now_s - _DIRTY_S, synced_s)
 
     def move_to(self, host: str) -> None:
         """Give a stopped server another address, in the same site; the old one no longer responds."""

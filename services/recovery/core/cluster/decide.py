@@ -17,6 +17,7 @@ from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
 from services.recovery.core.cluster.directory import importing_writer, sole_writer
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.members import ClusterState, Members, Server
+from services.recovery.core.cluster.record import resumes_out_of_order
 from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.durability import awaited_servers
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -24,7 +25,6 @@ from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.situation import instance_of
-from services.shared.mysql.extra_transactions import is_logged_out_of_order
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
 
@@ -81,12 +81,10 @@ def _note_members(members: Members, primary: Server) -> None:
     for server in members.responding():
         if server.role is Role.REPLICA and members.role_of_source(server) in REPLACED:
             members.note(Row.STRANDED, server, role=Role.LEFT)
-    for server in members.with_role(Role.DEPOSED, Role.FENCED):
-        if (
-            server.reading
-            and primary.reading
-            and is_logged_out_of_order(primary.reading, server.reading, server.member.position)
-        ):
+    for server in members.with_role(Role.DEPOSED, Role.FENCED, Role.LEFT, Role.REPLICA):
+        if server.reading is None or primary.reading is None or (server.role is Role.REPLICA and server.replicates):
+            continue
+        if resumes_out_of_order(members.record, members.state.snapshot, server.reading, primary.reading):
             members.note(Row.REJOIN, server, role=Role.DIVERGED)
     for server in members.with_role(Role.CLAIMED):
         if server.is_silent and _outlasts_claim(primary, server):

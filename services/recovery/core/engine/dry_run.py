@@ -63,6 +63,7 @@ def plan(
         side_effects,
         situation.former_primaries,
         has_agent=situation.has_agent and not model.crashes,  # An assumed crash may be that of the whole host.
+        recorded_position=situation.recorded_position,
     )
     commands = deque(machine.start(snapshot, now).commands)
     while commands:

@@ -195,16 +195,18 @@ class RecoveryMachine:
         former_primaries: frozenset[InstanceKey] | None = None,
         *,
         has_agent: bool = False,
+        recorded_position: str = "",
     ) -> None:
         """Continue from the current state of a recovery.
 
         Args:
             drain_timeout: Longest time without progress of the candidate's applier, unless the request sets a limit.
-            former_primaries, has_agent: See `Situation`.
+            former_primaries, has_agent, recorded_position: See `Situation`.
         """
         self.run = Run(recovery, policy, drain_timeout, former_primaries)
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
         self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is failover
+        self.run.recorded_position = recorded_position
         self._side_effects = side_effects
         self._procedure = self._with_hooks()
         self._replicas: tuple[InstanceKey, ...] = ()

@@ -52,6 +52,11 @@ class Member:
     position: str = ""
     failed_kind: RecoveryKind | None = None
 
+    @property
+    def had(self) -> str:
+        """The transactions that it is known to have had as the primary; empty in any other role."""
+        return self.position if self.role is Role.PRIMARY else ""
+
     def without_back_off(self) -> Member:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)
 

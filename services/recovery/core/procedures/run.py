@@ -106,6 +106,7 @@ class Run:
         self.read_times: dict[InstanceKey, datetime] = {}
         self.rebuild_hook = ""
         self.has_agent = False
+        self.recorded_position = ""
         self.fence: StepResult | None = None
         self.rescue: RescueResult | None = None
         self.plan: Plan | None = None
@@ -166,6 +167,7 @@ class Run:
             "made_writable": frozenset(self._made_writable),
             "former_primaries": self._former_primaries,
             "failed_uuid": recovery.failed_server_uuid,
+            "recorded_position": self.recorded_position,
         }
         if self._merged is None or self._merged[0] is not self.snapshot:  # A merge copies the index of the fleet.
             self._merged = (

@@ -38,6 +38,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.procedures.steps import await_step, block_step, demote_step, preflight_steps
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.topology.instance import Instance
@@ -59,6 +60,8 @@ def switchover(run: Run) -> Procedure[None]:
         _record_write_block(run, None, run.now)
         _record_stall(run, run.now)
         raise
+    if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
+        run.update(loss=Loss(LossState.UNKNOWN, "", doubt))
     yield from complete_promotion(run, promoted)
     _record_stall(run, _commit_time(run))
 

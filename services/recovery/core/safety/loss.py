@@ -7,7 +7,7 @@ their assumptions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -39,6 +39,8 @@ from services.shared.topology.server import Flavor
 
 _LONGEST: Final = timedelta(days=365)
 """Some servers accept timeouts beyond any calendar."""
+_NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
+"""MariaDB can persist neither `read_only` nor semi-sync."""
 
 
 def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held] | None) -> Loss:
@@ -134,10 +136,11 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {until:%Y-%m-%d %H:%M} UTC"]),
         *(["no normal shutdown acknowledges its waiting commits"] if primary.flavor is Flavor.MYSQL else []),
+        *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not has_ended else []),
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
     most = received if shows_waiting_commits(situation) else union(last, received)
-    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, now, situation.process_ended)
+    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended)
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
 
@@ -231,6 +234,14 @@ def _why_unproven(situation: Situation, successor: Instance) -> str:
             f"{primary.key} may still be running, and acknowledges commits without a replica"
             f" after its semi-sync timeout of {timeout.total_seconds():g} s"
         )
+    return ""
+
+
+def why_crash_may_lose(recovery: Recovery, servers: Iterable[Instance]) -> str:
+    """Return which of these servers may have lost transactions in a restart since a recovery began; empty = none."""
+    for server in servers:
+        if recovery.start_time and server.started_after(recovery.start_time) and not flushes_each_commit(server):
+            return f"{server.key} has restarted meanwhile, and is not known to flush each commit"
     return ""
 
 

@@ -103,8 +103,8 @@ def abandoned(situation: Situation, target: Instance, *, with_imports: bool = Fa
         for member in cluster
         if member.key != target.key and member.reading.last_check_valid
     }
-    if target.key == primary.key:  # It may also have lost what it had inherited from earlier primaries.
-        lacking = {holder: lost or _lost_of_record(situation, target, holder) for holder, lost in lacking.items()}
+    # A crash may also have taken what the primary had inherited from earlier ones.
+    lacking = {holder: lost or _lost_of_record(situation, target, holder) for holder, lost in lacking.items()}
     for holder, lost in lacking.items():
         if lost and not with_imports and primary.key in (holder, target.key):
             lacking[holder] = situation.without_imports(lost)
@@ -113,13 +113,13 @@ def abandoned(situation: Situation, target: Instance, *, with_imports: bool = Fa
     return {holder: transactions for holder, transactions in lacking.items() if transactions}
 
 
-def _lost_of_record(situation: Situation, primary: Instance, holder: InstanceKey) -> GtidSet | None:
-    """Return what the record says that the primary had, and a member has, but the primary has no longer."""
-    had = executed(replace(primary, executed_gtid_set=situation.recorded_position))
-    kept = received(instance_of(situation.snapshot, holder), primary.key)
+def _lost_of_record(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
+    """Return what the record says that the primary had, and a member has, but a server lacks."""
+    had = executed(replace(situation.primary, executed_gtid_set=situation.recorded_position))
+    kept = received(instance_of(situation.snapshot, holder), situation.failed)
     if not had or not kept or type(had) is not type(kept):
         return None
-    return common(without(had, executed(primary)), kept)
+    return common(without(had, executed(target)), kept)
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
