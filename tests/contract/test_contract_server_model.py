@@ -144,7 +144,7 @@ async def test_failed_set_counts(servers: RealServers) -> None:
         Send("a", op.SetReadOnly(True)),
         Cause("a", Event.KILL_PENDING_OPERATIONS),
         *send("a", op.SetSemiSync(source=False), op.SetReadOnly(False)),
-        also=("a.is_as_started",),
+        also=("a.has_initial_read_only",),
     )
 
 

@@ -114,6 +114,9 @@ class Action(enum.StrEnum):
     ADD_BLANK = enum.auto()
     MOVE_TO_OTHER_CLUSTER = enum.auto()
     SPLIT = enum.auto()
+    SET_READ_ONLY = enum.auto()
+    FOLLOW_FORMER_PRIMARY = enum.auto()
+    KILL_SOURCE = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -214,6 +217,9 @@ ONLY_SIMULATED: Final = frozenset(
         Action.DRAIN,
         Action.RETIRE,
         Action.ADD_BLANK,
+        Action.SET_READ_ONLY,
+        Action.FOLLOW_FORMER_PRIMARY,
+        Action.KILL_SOURCE,
         Action.MOVE_TO_OTHER_CLUSTER,
         Action.SPLIT,
     }

@@ -40,7 +40,6 @@ _EVIDENCE_S: Final = 20.0
 """How long a claim may be out of date, or a stray writer go unfenced: the longest pause between two probes of a dead
 server, and a margin."""
 _FAILOVER_S: Final = 15.0
-_MOST_RECORDS: Final = 1500
 _COMMIT_S: Final = 12.0
 _GATED_S: Final = 55.0
 """A gate opens a minute after the restart of its server, whether that is fenced or not."""
@@ -73,6 +72,7 @@ class Checker:
         hands_off_count: Downtimes and switches with which an operator keeps primacy from acting now.
         accepts_loss: An operator is running a command with `--accept-loss`.
         last_fault_s: When a fault last began or ended.
+        most_records: With this many changes of the journal, recoveries do not end.
     """
 
     world: World
@@ -84,6 +84,7 @@ class Checker:
     hands_off_count: int = 0
     accepts_loss: bool = False
     last_fault_s: float = 0.0
+    most_records: int = 1500
     open_recoveries: dict[str, None] = field(default_factory=dict)
     _applied_index: int = 0
     _closed: set[str] = field(default_factory=set)
@@ -212,12 +213,12 @@ class Checker:
                 self.open_recoveries.pop(record.recovery_id, None)
                 self._on_closed(record_from_proto(recovery_to_proto(record)).recovery)
         if self.is_runaway:
-            self.violate(Violation.NOT_SETTLED, f"recoveries were recorded {_MOST_RECORDS} times in one round")
+            self.violate(Violation.NOT_SETTLED, f"recoveries were recorded {self.most_records} times in one round")
         self.world.changed()
 
     @property
     def is_runaway(self) -> bool:
-        return self._record_count >= _MOST_RECORDS
+        return self._record_count >= self.most_records
 
     def _on_published(self, primary: PublishedPrimary) -> None:
         endpoint = InstanceKey(primary.host, primary.port)

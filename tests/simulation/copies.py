@@ -57,13 +57,16 @@ async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) ->
 
 
 class RebuildHook(hook_pb2_grpc.HookServiceServicer):
-    """Copies the donor that an event names."""
+    """Copies the donor that an event names. Other events only appear in the timeline."""
 
     def __init__(self, world: World, witness: Witness) -> None:
         self._world = world
         self._witness = witness
 
     async def RunHook(self, request: hook_pb2.RunHookRequest, context: Any) -> hook_pb2.RunHookResponse:
+        if not request.event.donor:
+            self._world.note(f"  hook: {request.event.successor} replaces {request.event.instance}")
+            return hook_pb2.RunHookResponse()
         server = self._world.server_at(InstanceKey.parse(request.event.instance))
         assert server is not None
         copying = self._world.spawn(copy_data(server, InstanceKey.parse(request.event.donor), self._witness))

@@ -58,6 +58,7 @@ class Fleet:
         profile = "lan" if scenario.seed % 10 == 0 and scenario.wan_delay_s < 0.01 else "wan"
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
         self.installation.labels_query = scenario.labels_query
+        self.installation.hook_points += ("post_failover",) if scenario.has_failover_hook else ()
         self.nodes = self.checker.nodes = [Node(self.installation, site) for site in SITES]
         self.workstation = Workstation(self.installation, self.nodes)
         for name, members in specs.items():

@@ -112,6 +112,11 @@ class Nemesis:
         await server.shut_down()
         await self.kill(server)
 
+    async def kill_source(self, replica: Server) -> None:
+        """Kill the source of a replica if that is another replica, else the replica itself."""
+        source = self._world.server_at(replica.data.channel.source) if replica.data.channel else None
+        await self.kill(replica if source is None or source is self._primary else source)
+
     async def kill_and_restart(self, server: Server) -> None:
         """Start it again at once, as a supervisor does."""
         server.kill()
@@ -284,6 +289,20 @@ class Nemesis:
 
     async def stop_replication(self, replica: Server) -> None:
         replica.spawn(replica.channel.stop(receiver=True, applier=True))
+
+    async def set_read_only(self, primary: Server) -> None:
+        """Make the primary read-only by SQL, and forget about it."""
+        primary.variables.assign("read_only", "ON")
+        primary.origin = Origin.PERSON
+
+    async def follow_former_primary(self, replica: Server) -> None:
+        """Point a replica to a server that has been replaced, as a script with an outdated address does."""
+        former = (member for member in self._cluster.members if member.runs and not member.data.channel)
+        source = next((member for member in former if member is not self._primary), None)
+        replicas = [member for member in self._cluster.members if member.runs and member.channel.replicates]
+        replica = replica if replica in replicas else next(iter(replicas), replica)
+        if source is not None and replica in replicas and await self._remove_channel(replica):
+            self._fleet.attach(replica, source)
 
     async def add_replica(self, primary: Server) -> None:
         """Add a fresh clone, which has no binary log from before."""

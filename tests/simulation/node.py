@@ -72,6 +72,7 @@ class Installation:
     listeners: dict[str, Process] = field(default_factory=dict)
     members: dict[int, Member] = field(default_factory=dict)
     labels_query: str = ""
+    hook_points: tuple[str, ...] = ("rebuild",)
 
     def process_on(self, host: str) -> Process:
         return Process(self.world, self.listeners, host)
@@ -169,7 +170,7 @@ class Node:
             await service.run()
 
     async def _run_recovery(self, process: Process) -> None:
-        settings = _settings(RecoverySettings, self.site, has_hooks=True)
+        settings = _settings(RecoverySettings, self.site, hook_points=self._installation.hook_points)
 
         async def gateway_routers() -> Mapping[str, str] | None:
             return {} if self.runs(Service.GATEWAY) else None
@@ -205,14 +206,14 @@ class Node:
 
 
 @cache
-def _settings(kind: type[SettingsT], site: str, *, has_hooks: bool = False, **values: Any) -> SettingsT:
+def _settings(kind: type[SettingsT], site: str, *, hook_points: tuple[str, ...] = (), **values: Any) -> SettingsT:
     """Return the stock settings of a service; validating them takes longer than a simulated second."""
     values |= {"node": site, "site": site, "address": node_address(site).host, "allow_plaintext": True}
     values["bind"] = values["address"]
     if "members" in values:
         values["members"] = [dict(member) for member in values["members"]]
-    if has_hooks:
-        values["hooks"] = {"rebuild": [{"name": "backup", "grpc": {"endpoint": REBUILD_HOOK}}]}
+    if hook_points:
+        values["hooks"] = {point: [{"name": "backup", "grpc": {"endpoint": REBUILD_HOOK}}] for point in hook_points}
     return read_settings(kind, {}, values)
 
 

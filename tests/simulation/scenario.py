@@ -19,6 +19,7 @@ from tests.support.sites import Layout, OptionFile, SemiSync
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _CASCADE_EVERY: Final = 10
 _BLOCK: Final = 1000
+RARE_ROW_SEEDS: Final = range(430_000, 440_000)
 PLANNED_WORK_SEEDS: Final = range(900_000, 1_000_000)
 _TOPOLOGIES: Final = {
     "p@dc1 -> r1@dc2 r2@dc3": 10,
@@ -152,6 +153,7 @@ class Scenario:
         wan_delay_s: Time of a packet between two sites.
         last_pause_s: Time from the last event until all faults end.
         labels_query: Discovery's setting; if there is one, host names give no site.
+        has_failover_hook: The nodes call a hook after each failover.
     """
 
     seed: int
@@ -167,6 +169,7 @@ class Scenario:
     wan_delay_s: float = 0.0
     last_pause_s: float = 15.0
     labels_query: str = ""
+    has_failover_hook: bool = False
     imports: Imports = Imports.NONE
 
     @property
@@ -224,6 +227,8 @@ def _with_import(scenario: Scenario, chance: random.Random) -> Scenario:
 
 def _draw_with_theme(seed: int) -> Scenario:
     scenario, chance = _draw_freely(seed), random.Random(f"theme {seed}")
+    if seed in RARE_ROW_SEEDS:
+        return _rare_row(scenario, chance)
     if seed in PLANNED_WORK_SEEDS:
         return _planned_work(scenario, chance)
     match Theme.of(seed):
@@ -260,6 +265,30 @@ def _planned_work(scenario: Scenario, chance: random.Random) -> Scenario:
         Event(crash, length_s * chance.random() ** 2, chance.uniform(0.1, 8), chance.getrandbits(32)),
     )
     return replace(scenario, events=events, policy=weighted(chance, {Policy.DEFAULT: 3, Policy.LOSSLESS: 1}))
+
+
+def _rare_row(scenario: Scenario, chance: random.Random) -> Scenario:
+    """A primary is made read-only, a replica with replicas dies, or a replica follows a former primary."""
+
+    def of_replica(action: Action, pause_s: float) -> Event:
+        return Event(Fault(action, secondary=True), pause_s, None, chance.getrandbits(32))
+
+    topology, events = chance.choice(
+        (
+            (scenario.layout.topology, (_event(chance, Action.SET_READ_ONLY, 1),)),
+            ("p@dc1 -> r1@dc2(r2@dc3 r3@dc3)", (of_replica(Action.KILL_SOURCE, 1),)),
+            (
+                "p@dc1 -> r1@dc1 r2@dc2 r3@dc3",
+                (
+                    _event(chance, Action.KILL_AHEAD, 1, 2),
+                    of_replica(Action.FOLLOW_FORMER_PRIMARY, chance.uniform(3, 8)),
+                ),
+            ),
+        )
+    )
+    after = replace(scenario.events[-1], pause_s=chance.uniform(0.1, 8))
+    layout = replace(scenario.layout, topology=topology)
+    return replace(scenario, layout=layout, events=(*events, after), has_stale_clients=True)
 
 
 def _promotion_by_hand(scenario: Scenario, chance: random.Random) -> Scenario:

@@ -43,6 +43,7 @@ _NUMBERS: Final = {"--max-lost": "max_lost_transactions", "--observers": "min_ob
 _SWITCHES: Final = {
     "--fence": "fence_required",
     "--prevent-cross-data-center": "prevent_cross_data_center",
+    "--recover-read-only-primary": "recover_read_only_primary",
     "--rebuild-automatically": "rebuild_automatically",
 }
 
@@ -93,6 +94,8 @@ def call_of(line: str) -> Call | None:
             return CLUSTERS, cluster_pb2.AdoptPrimaryRequest(instance=instance, accept_loss="--accept-loss" in options)
         case ["split", instance, "--name", name]:
             return CLUSTERS, cluster_pb2.SplitClusterRequest(instance=instance, alias=name)
+        case ["partner", "set", instance]:
+            return CLUSTERS, cluster_pb2.SetPartnerRequest(cluster=instance, instance=instance)
         case ["upstream", "accept", cluster]:
             return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster)
         case ["drain" | "undrain" as verb, instance]:

@@ -17,12 +17,13 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 
-from services.consensus.core.state.clusters import ClusterRecord, Drain, ForgottenMember
+from services.consensus.core.state.clusters import ClusterRecord, Drain, ForgottenMember, ServerEffect
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
     CloseRecovery,
     ClusterMember,
+    EffectKind,
     NoteStop,
     Pause,
     Phase,
@@ -52,6 +53,7 @@ MAX_STATEMENT: Final = 1_000
 MAX_POSITION: Final = 16_000
 _LONGEST_DRAIN_MS: Final = 10_000
 _ROLES: Final = frozenset(role.value for role in Role)
+_EFFECTS: Final = frozenset(kind.value for kind in EffectKind)
 _PHASES: Final = frozenset(phase.value for phase in Phase)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -179,6 +181,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         key_from_request(note.endpoint, "notes.endpoint")
         _check_time(note.next_try_time.seconds, "notes.next_try_time")
         text_from_request(note.failed_kind, "notes.failed_kind", required=False)
+        _data_from_request(note.acknowledged + note.errant, "notes.errant")
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
         if len(note.position) > MAX_POSITION:
@@ -283,7 +286,11 @@ def _step_from_request(step: journal_pb2.StepRecord, field: str) -> StepWrite:
     data, instance = _data_from_request(step.data, "data", field), step.instance
     if instance:
         text_from_request(instance, f"{field}.instance", longest=MAX_INSTANCE)
-    return StepWrite(step.number, step.phase, hold_ms, data, instance)
+    if step.effects:
+        key_from_request(instance, f"{field}.instance")
+    if not _EFFECTS.issuperset(step.effects):
+        raise InvalidField(f"{field}.effects", "has an unknown kind")
+    return StepWrite(step.number, step.phase, hold_ms, data, instance, tuple(map(EffectKind, step.effects)))
 
 
 # Responses.
@@ -330,6 +337,7 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
 _member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"})[1]
 _pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
 mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forget_time"})
+mapping(ServerEffect, cluster_pb2.ServerEffect, names={"write_ms": "write_time"})
 _cluster_to_proto = mapping(
     ClusterRecord,
     journal_pb2.ClusterRecord,
@@ -364,6 +372,7 @@ mapping(
     StepRecord,
     journal_pb2.StepRecord,
     names={"hold_ms": "hold", "intent_ms": "intent_time", "end_ms": "end_time", "log_index": ""},
+    without=("effects",),
 )
 hold_to_proto = mapping(Hold, pb.Hold, names={"bound_ms": "bound", "propose_ms": "propose_time"})[0]
 _record_to_proto = mapping(

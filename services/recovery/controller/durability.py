@@ -120,7 +120,7 @@ class DurabilityKeeper:
             )
             for server in situation.cluster
         ]
-        return policy.durability, policy.mode, self._journal_index(primary), members
+        return policy.durability, policy.mode, self._state.recovery_events[primary.cluster_id], primary.effects, members
 
     def _due(self) -> list[str]:
         """Return the clusters to check now, first those with an enforced durability."""
@@ -137,10 +137,6 @@ class DurabilityKeeper:
         record = self._state.open_record(cluster_id)
         copy = record.recovery.last_step(StepKind.COPY) if record else None
         return copy is not None and not copy.state.ended
-
-    def _journal_index(self, primary: PublishedPrimary) -> int:
-        records = self._state.records_about(primary.cluster_id, primary.endpoint)
-        return max((record.log_index for record in records), default=0)
 
     async def _check_and_schedule(self, cluster_id: str) -> None:
         schedule, is_settled = self._schedules[cluster_id], False
@@ -159,14 +155,16 @@ class DurabilityKeeper:
 
     async def _check(self, primary: PublishedPrimary, schedule: _Schedule) -> bool:
         """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
-        known, index = self._node.situation(primary.endpoint, automatic=True), self._journal_index(primary)
+        known = self._node.situation(primary.endpoint, automatic=True)
+        event_count = self._state.recovery_events[primary.cluster_id]
         if known.primary.reading.has_failed or known.primary.stalled:
             return False
         if record := self._state.open_record(primary.cluster_id):
             await self._preempt_copy(known, record.recovery.failed)
             return False
         situation = await with_configuration(known, self._node.executor)
-        is_current = index == self._journal_index(primary) and situation.primary.server_uuid == primary.server_uuid
+        is_current = event_count == self._state.recovery_events[primary.cluster_id]
+        is_current &= situation.primary.server_uuid == primary.server_uuid
         if not is_current or not situation.primary.leads or not self._node.may_act:
             return False
 
@@ -175,7 +173,7 @@ class DurabilityKeeper:
             return False
         if steps and situation.policy.durability is None:
             return False  # The difference must not be remembered as intended.
-        state = state_to_remember(situation, known.now, index)
+        state = state_to_remember(situation, known.now, primary.version)
         if state is not None and state != situation.policy.remembered:
             await self._remember(state)
         if not steps:

@@ -12,9 +12,8 @@ from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
-from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Record, Recovery, Terms
+from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.situation import instance_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import running_span
@@ -82,7 +81,7 @@ def adoption(node: RecoveryNode, record: PublishedPrimary, successor: Instance, 
         successor_server_uuid=successor.server_uuid,
         loss=loss,
         detect_time=None,
-        terms=Terms(successor.key, skip_hooks=True),
+        terms=Terms(successor.key, skip_hooks=not node.policies.allows_changes(record.cluster_id, successor.key)),
         steps=tuple(
             Step(number, kind, successor.key, state=StepState.DONE, start_time=now, outcome=outcome)
             for number, kind in enumerate((StepKind.CHOOSE, StepKind.PROMOTE), start=1)
@@ -115,13 +114,13 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
     if action.row is Row.ADOPT:
         recovery = replace(recovery, terms=Terms(successor=action.target))
     elif action.target is not None:
-        server = instance_of(snapshot, action.server)
+        loss, errant = _as_recorded(record, snapshot.uuid_of(action.server))
         recovery = replace(
             recovery,
             successor=action.target,
             successor_server_uuid=snapshot.uuid_of(action.target),
-            loss=_acknowledged_until_replaced(node, server),
-            extra=_known_errant(node, server) if recovery.kind.attaches else None,
+            loss=loss,
+            extra=errant if recovery.kind.attaches else None,
         )
     return replace(recovery, expected_version=record.version if record is not None else None)
 
@@ -130,6 +129,7 @@ def requested_attachment(
     node: RecoveryNode, kind: RecoveryKind, primary: PublishedPrimary, server: Instance, **origin: str
 ) -> Recovery:
     """Return a new rejoin or rebuild; `origin` is its `recovery_id` and `started_by`."""
+    loss, errant = _as_recorded(primary, server.server_uuid)
     return _new(
         node,
         kind,
@@ -139,8 +139,8 @@ def requested_attachment(
         failed_server_uuid=server.server_uuid,
         successor=primary.endpoint,
         successor_server_uuid=primary.server_uuid,
-        loss=_acknowledged_until_replaced(node, server),
-        extra=_known_errant(node, server),
+        loss=loss,
+        extra=errant,
         **origin,
     )
 
@@ -171,33 +171,12 @@ def _new(
     )
 
 
-def _known_errant(node: RecoveryNode, former: Instance) -> ExtraTransactions | None:
-    """Return the latest classification of a former primary's errant transactions since it was replaced."""
-    records = [
-        record
-        for record in _records_of(node, former)
-        if record.recovery.extra is not None or record.recovery.counts_as_promotion
-    ]
-    newest = max(records, key=lambda record: record.log_index, default=None)
-    return newest.recovery.extra if newest is not None else None
-
-
-def _acknowledged_until_replaced(node: RecoveryNode, former: Instance) -> Loss:
-    """Return what the failover that replaced a primary recorded about its acknowledged transactions."""
-    replaced = (record for record in _records_of(node, former) if record.recovery.counts_as_promotion)
-    newest = max(replaced, key=lambda record: record.log_index, default=None)
-    loss = newest.recovery.loss if newest is not None else None
-    return Loss(LossState.UNKNOWN, acknowledged=loss.acknowledged if loss is not None else AcknowledgedTransactions())
-
-
-def _records_of(node: RecoveryNode, former: Instance) -> list[Record]:
-    """Return the records of a server since it was last attached: earlier ones do not describe its transactions."""
-    records = [
-        record for record in node.state.records.values() if record.recovery.failed_server_uuid == former.server_uuid
-    ]
-    attached = (record for record in records if record.recovery.kind.attaches and record.recovery.state.promoted)
-    since = max((record.close_time for record in attached if record.close_time), default=None)
-    return [record for record in records if since is None or record.close_time is None or record.close_time > since]
+def _as_recorded(record: PublishedPrimary | None, server_uuid: str) -> tuple[Loss, ExtraTransactions | None]:
+    """Return what a former primary can have acknowledged, as an unknown loss, and its errant transactions."""
+    member = record.member(server_uuid) if record is not None else None
+    if member is None:
+        return Loss(LossState.UNKNOWN), None
+    return Loss(LossState.UNKNOWN, acknowledged=member.acknowledged or AcknowledgedTransactions()), member.errant
 
 
 def _failure_time(primary: Instance | None, finding: Finding | None) -> datetime | None:

@@ -18,10 +18,10 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.registry_gates import Brake, brake_of, remedy_of
 from services.recovery.core.model.errors import ObserveOnly
+from services.recovery.core.model.member import EffectKind
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import Consensus
 from services.shared.registry.items import Registry, Scope, author
@@ -107,17 +107,18 @@ class Policies:
         if not state.cluster_id and policy.durability is None:
             return policy
         # The intent of a step is replicated before it runs, so a server is listed before it acknowledges.
-        records = self._node_state.records_about(cluster_id, key_from_proto(state.primary))
-        steps = [step for record in records if record.log_index > state.journal_index for step in record.recovery.steps]
-        enabled = (step.instance for step in steps if any(switch.replica for switch in step.operations_of(SetSemiSync)))
-        reassigned = (step.instance for step in steps if step.kind in (StepKind.PROMOTE, StepKind.ATTACH))
-        listed = (*map(key_from_proto, state.acknowledgers), *filter(None, enabled))
+        effects = [effect for effect in (entry.effects if entry else ()) if effect.version > state.record_version]
+        times = {
+            kind: {effect.endpoint: effect.write_time for effect in effects if effect.kind is kind}
+            for kind in EffectKind
+        }
+        listed = (*map(key_from_proto, state.acknowledgers), *times[EffectKind.ACKNOWLEDGES])
         return replace(
             policy,
             remembered=state,
             acknowledgers=frozenset(map(self._node_state.snapshot.known_as, listed)),
-            reassigned=frozenset(filter(None, reassigned)),
-            fences=tuple(step for step in steps if step.kind is StepKind.FENCE),
+            reassigned=frozenset(times[EffectKind.REASSIGNED]),
+            waits_in_doubt=times[EffectKind.WAIT_IN_DOUBT],
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:

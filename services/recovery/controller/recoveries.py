@@ -26,7 +26,7 @@ from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, Re
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Record, Recovery, Terms
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.trace import trace_ids
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
@@ -183,7 +183,8 @@ class Recoveries:
     async def publish_adopted(self, recovery: Recovery, primary: PublishedPrimary, notes: Sequence[Member]) -> None:
         """Publish a server that an operator has promoted, with a record in the journal that states the loss.
 
-        If this is interrupted, the record is continued like any failover after its promotion.
+        The hooks after a failover are called; this returns when they have ended, or have run for a few seconds. If it
+        is interrupted, the record is continued like any failover after its promotion.
 
         Raises:
             RecoveryOpen, RecordChanged: Nothing was done.
@@ -192,18 +193,26 @@ class Recoveries:
         node, result = self._node, asyncio.get_running_loop().create_future()
 
         async def work() -> None:
+            _join(recovery)
+            if (guard := node.lease.guard()) is None or guard.token != recovery.fencing_token:
+                raise JournalUnavailable("the lease has just ended")
             node.state.note_record(await node.consensus.register(recovery, recovery.steps, NO_BLOCK, 0))
-            published = await node.publish(
-                str(new_uuid()), recovery.fencing_token, primary, recovery.recovery_id, notes
-            )
-            ended = replace(recovery, state=RecoveryState.SUCCEEDED, epoch=published.epoch, end_time=utc_now())
-            node.state.note_record(await node.consensus.close(ended))
+            entry = await node.publish(str(new_uuid()), guard.token, primary, recovery.recovery_id, notes)
             if not result.done():
                 result.set_result(None)
+            ended = replace(recovery, state=RecoveryState.SUCCEEDED, epoch=entry.epoch, end_time=utc_now())
+            outcome = f"{entry.endpoint} is the primary of epoch {entry.epoch}"
+            step = Step(
+                0, StepKind.PUBLISH, entry.endpoint, state=StepState.DONE, start_time=utc_now(), outcome=outcome
+            )
+            runner = self._runner(ended, guard)
+            await self._finish(runner, runner.conclude(step))
 
         if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
             raise RecoveryOpen(recovery.cluster_id, "about to be registered")
+        task = self._working[recovery.cluster_id]
         await result
+        await asyncio.wait([task], timeout=_HOUSEKEEPING_S)
 
     async def _end_attachment(self, failover: Recovery) -> None:
         """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""

@@ -49,7 +49,7 @@ from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
-from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext, affected
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
@@ -233,7 +233,12 @@ class Requests:
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""
-        if situation.kind is RecoveryKind.REJOIN and (reason := self._why_half_copied(situation)):
+        server, member = situation.failed, self._state.member_at(situation.cluster_id, situation.failed)
+        if situation.kind is RecoveryKind.REJOIN and member is not None and member.role is Role.COPYING:
+            reason = (  # Its GTIDs prove nothing about its tables.
+                f"a copy to {server} was not completed: `primacy rebuild {server}`;"
+                " if you have restored it since, start its replication by SQL"
+            )
             return refused(situation, (), PlanRefusal.VETO, reason)
         listed = self._state.primaries.get(situation.cluster_id)
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
@@ -252,31 +257,8 @@ class Requests:
                 f"{present} has logged transactions of a former primary after its own, and this server would skip some"
             )
             return refused(situation, (), PlanRefusal.VETO, f"{reason}: `primacy rebuild {situation.failed}`")
-        records = [record for record in self._state.records.values() if record.recovery.failed == situation.failed]
-        newest = max(
-            (record for record in records if record.recovery.extra), key=lambda record: record.log_index, default=None
-        )
-        extra = newest.recovery.extra if newest is not None else None
-        return self._dry_run(replace(situation, snapshot=snapshot, target=present, extra=extra))
-
-    def _why_half_copied(self, situation: Situation) -> str:
-        """Return why the GTIDs of a server prove nothing about its tables; empty if they do."""
-        server = situation.failed
-        member = self._state.member_at(situation.cluster_id, server)
-        if member is None or member.role is not Role.COPYING:
-            return ""
-        reason = f"a copy to {server} was not completed: `primacy rebuild {server}`"
-        records = self._state.records_about(situation.cluster_id, server)
-        copies = (
-            record
-            for record in records
-            if record.recovery.failed == server and record.recovery.last_step(StepKind.COPY)
-        )
-        copy = max(copies, key=lambda record: record.register_time or situation.now, default=None)
-        if copy is None:
-            return reason
-        acknowledge = f"`primacy acknowledge {copy.recovery.recovery_id} --reason WHY`"
-        return "" if copy.acknowledgement else f"{reason}; if it was restored since, {acknowledge} allows the rejoin"
+        errant = member.errant if member is not None else None
+        return self._dry_run(replace(situation, snapshot=snapshot, target=present, extra=errant))
 
     def primary_key(self, cluster: str) -> InstanceKey:
         """Return the endpoint of the primary of a cluster, given its ID, its alias or a member."""

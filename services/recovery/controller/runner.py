@@ -219,6 +219,11 @@ class RecoveryRunner:
         log.info("recovery.resumed", extra=_facts(self._machine.recovery))
         return self._machine.resume(snapshot, self._now(), read)
 
+    def conclude(self, published: Step) -> Actions:
+        """Return the actions for a promotion that was published without its procedure: only its hooks and stores."""
+        self._machine.run.record(published)
+        return self._machine.start(self._newest.snapshot(), self._now())
+
     def _affected(self, snapshot: TopologySnapshot) -> tuple[Instance, ...]:
         recovery = self._machine.recovery
         frozen = {step.instance for step in recovery.steps if step.kind in (StepKind.FREEZE, StepKind.PREFLIGHT)}

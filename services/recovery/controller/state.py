@@ -48,6 +48,7 @@ class NodeState:
         registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
         changed_times: When each server was last changed by a recovery, or its cluster got another primary.
+        recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
         staleness: The age of analysis' newest reading at its last message; None: not known.
@@ -64,6 +65,7 @@ class NodeState:
     publications: int = 0
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
+    recovery_events: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, Member] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
     on_begin: Callable[[Record], None] = lambda _: None
@@ -207,6 +209,7 @@ class NodeState:
             for name in _names_in(record.recovery):
                 self._about.setdefault(name, {})[record.recovery.recovery_id] = None
             self._versions[record.recovery.cluster_id] += known is None or not record.open
+            self.recovery_events[record.recovery.cluster_id] += known is None or known.open != record.open
             if known is None and record.open:
                 self.on_begin(record)
             if ends:

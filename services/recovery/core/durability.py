@@ -211,7 +211,7 @@ def remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
     return channel_from_proto(state.channel) if state.HasField("channel") else None
 
 
-def state_to_remember(situation: Situation, read_time: datetime, journal_index: int) -> DurabilityState | None:
+def state_to_remember(situation: Situation, read_time: datetime, record_version: int) -> DurabilityState | None:
     """Return the state for the registry: the stored one if that is still right; None: it cannot be confirmed now.
 
     Args:
@@ -251,7 +251,7 @@ def state_to_remember(situation: Situation, read_time: datetime, journal_index: 
     has_changed = state != policy.remembered or policy.acknowledgers - {primary.key} != listed - {primary.key}
     if has_changed or any(is_disturbed(situation, server) for server in (primary, *replicas.values())):
         state.read_time.FromDatetime(read_time)
-        state.journal_index = journal_index
+        state.record_version = record_version
     return state
 
 

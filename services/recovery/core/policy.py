@@ -6,10 +6,10 @@ import ipaddress
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.model.step import Step
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance, PromotionRule
@@ -25,7 +25,7 @@ class PlanningPolicy(Policy):
         remembered: What the registry has of the cluster; empty = nothing.
         acknowledgers: The servers that may acknowledge: those of `remembered`, and those enabled by later recoveries.
         reassigned: The servers that those recoveries have promoted or attached.
-        fences: The fences that those recoveries have attempted.
+        waits_in_doubt: When a fence of those recoveries may have ended the wait of a server for acknowledgements.
         upstreams, partner: What operators have declared in the record of the cluster.
         drained: The servers that are out of service.
     """
@@ -34,7 +34,7 @@ class PlanningPolicy(Policy):
     remembered: DurabilityState = field(default_factory=DurabilityState)
     acknowledgers: frozenset[InstanceKey] = frozenset()
     reassigned: frozenset[InstanceKey] = frozenset()
-    fences: tuple[Step, ...] = ()
+    waits_in_doubt: Mapping[InstanceKey, datetime] = field(default_factory=dict)
     upstreams: tuple[Upstream, ...] = ()
     partner: str = ""
     drained: frozenset[InstanceKey] = frozenset()

@@ -23,6 +23,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
 from services.recovery.core.cluster.attempts import Attempt
+from services.recovery.core.cluster.record import effects_of
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import (
@@ -33,7 +34,7 @@ from services.recovery.core.model.finding import (
     GateState,
     PublishedPrimary,
 )
-from services.recovery.core.model.member import Member, Pause
+from services.recovery.core.model.member import EffectKind, Member, Pause, ServerEffect
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
     CandidateVerdict,
@@ -54,6 +55,7 @@ from services.shared.registry.policy import (
     policy_to_proto,
 )
 from services.shared.runtime.mapping import (
+    Pair,
     convert_with,
     duration_from_proto,
     duration_to_proto,
@@ -137,15 +139,22 @@ convert_with(Step, step_to_proto, step_from_proto)
 
 def _map_with_sets(
     value: type[Any], message: type[Message], *sets: str, names: Mapping[str, str] | None = None
-) -> None:
+) -> Pair:
     """Map a type with these GTID sets. In messages, long ones are shortened, and then count as unknown."""
     to_proto, from_proto = mapping(value, message, names=names)
-    convert_with(value, lambda original: to_proto(_shortened(original, _LONGEST_SET, *sets)), from_proto)
+
+    def to_short_proto(original: Any) -> Message:
+        return to_proto(_shortened(original, _LONGEST_SET, *sets))
+
+    convert_with(value, to_short_proto, from_proto)
+    return to_short_proto, from_proto
 
 
-_map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
+_acknowledged_to_proto, _acknowledged_from_proto = _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
 _map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
-_map_with_sets(ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown")
+_errant_to_proto, _errant_from_proto = _map_with_sets(
+    ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown"
+)
 change_plan_to_proto = mapping(
     ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("recovery_id", "state", "error")
 )[0]
@@ -278,12 +287,18 @@ mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
     PublishedPrimary,
     primary_pb2.Primary,
-    names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work"), ""),
+    names=dict.fromkeys(
+        ("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work", "effects"), ""
+    ),
     without=("published_alias", "host", "port"),
 )[1]
+_OPAQUE: Final = ("failed_kind", "acknowledged", "errant")
+"""The fields of a member that consensus stores without knowing their types."""
 _member_to_proto, _member_from_proto = mapping(
-    Member, cluster_pb2.ClusterMember, names={"failed_kind": ""}, without=("failed_kind",)
+    Member, cluster_pb2.ClusterMember, names=dict.fromkeys(_OPAQUE, ""), without=_OPAQUE
 )
+_effect_from_proto = mapping(ServerEffect, cluster_pb2.ServerEffect)[1]
+_effect_number = enum_mapping(EffectKind, cluster_pb2.ServerEffect.Kind.DESCRIPTOR)[0]
 _KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
@@ -299,6 +314,7 @@ def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
         hold=duration_to_proto(step.hold),
         data=step_to_proto(step, journal=True).SerializeToString(),
         instance="" if step.instance is None else str(step.instance),
+        effects=list(map(_effect_number, effects_of(step))),
     )
 
 
@@ -352,14 +368,23 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
     return _primary_from_proto(
         message.primary,
         version=message.version,
-        members=tuple(
-            _member_from_proto(member, failed_kind=_KINDS_BY_NAME.get(member.failed_kind)) for member in message.members
-        ),
+        members=tuple(map(member_from_proto, message.members)),
+        effects=tuple(map(_effect_from_proto, message.effects)),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         partner=message.partner,
         upstreams=tuple(map(upstream_from_proto, message.upstreams)),
         planned_work=_planned_work_from_proto(message.planned_work),
         forgotten=frozenset(server.server_uuid for server in message.forgotten),
+    )
+
+
+def member_from_proto(message: cluster_pb2.ClusterMember) -> Member:
+    acknowledged, errant = message.acknowledged, message.errant
+    return _member_from_proto(
+        message,
+        failed_kind=_KINDS_BY_NAME.get(message.failed_kind),
+        acknowledged=_acknowledged_from_proto(pb.Acknowledged.FromString(acknowledged)) if acknowledged else None,
+        errant=_errant_from_proto(pb.ExtraTransactions.FromString(errant)) if errant else None,
     )
 
 
@@ -391,6 +416,10 @@ def members_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMembe
             member if len(member.position) <= _LONGEST_POSITION else replace(member, position="")
         )
         message.failed_kind = member.failed_kind.value if member.failed_kind is not None else ""
+        if member.acknowledged is not None:
+            message.acknowledged = _acknowledged_to_proto(member.acknowledged).SerializeToString()
+        if member.errant is not None:
+            message.errant = _errant_to_proto(member.errant).SerializeToString()
         messages.append(message)
     return messages
 

@@ -124,7 +124,7 @@ class _ModelServers:
             if not server.running:
                 continue
             state[f"{name}.logged_count"] = len(server.data.history) - server.data.files[-1].start
-            state[f"{name}.is_as_started"] = server.origin is Origin.START
+            state[f"{name}.has_initial_read_only"] = server.origin is Origin.START
             state[f"{name}.unacknowledged_count"] = server.unacknowledged_count
             if not server.commit_count:  # The model counts a row from the moment it is logged, visible or not.
                 state[f"{name}.rows"] = sorted(server.data.rows)

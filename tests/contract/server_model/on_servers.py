@@ -264,7 +264,7 @@ class RealServers:
         fields = {
             "rows": sorted(row["id"] for row in rows),
             "logged_count": sum(event["Event_type"] == "Gtid" for event in events),
-            "is_as_started": not any(is_set_by_hand(row["origin"]) for row in origins),
+            "has_initial_read_only": not any(is_set_by_hand(row["origin"]) for row in origins),
             "unacknowledged_count": int(counters[0]["Value"]) - self._earlier_unacknowledged[server.name],
         }
         return {f"{server.name}.{field}": value for field, value in fields.items()}

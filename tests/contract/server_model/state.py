@@ -19,7 +19,7 @@ from services.shared.topology.key import InstanceKey
 State = dict[str, object]
 """Values by names such as `b.io_state`, and an `Outcome` for each statement so far, by `outcome_name`."""
 
-OPTIONAL: Final = ("commit_wait", "is_as_started", "has_half", "retry_count")
+OPTIONAL: Final = ("commit_wait", "has_initial_read_only", "has_half", "retry_count")
 """Fields that take seconds to show, or that servers only have in common with the model after certain actions."""
 _DEADLINE: Final = timedelta(seconds=10)
 _CLIENT_ERRORS: Final = range(2000, 3000)

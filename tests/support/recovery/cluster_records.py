@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+
+from primacy.consensus.v1 import cluster_pb2
 
 from services.consensus.core.state import commands
 from services.consensus.core.state.clusters import ClusterRecord, ClusterRecords, ForgottenMember
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, Role
-from services.recovery.core.model.step import RecoveryKind
-from services.shared.topology.key import InstanceKey
+from services.recovery.messages.convert import member_from_proto, members_to_proto
+from services.shared.runtime.mapping import mapping
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_MILLISECOND = timedelta(milliseconds=1)
+_to_proto, _from_proto = mapping(
+    commands.ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"}
+)
 
 
 def note(
@@ -64,24 +66,8 @@ def _records(entries: dict[str, PublishedPrimary], own_id: str, server_uuids: se
 
 
 def _stored(member: Member) -> commands.ClusterMember:
-    next_try_ms = None if member.next_try_time is None else (member.next_try_time - _EPOCH) // _MILLISECOND
-    role, kind = commands.Role[member.role.name], member.failed_kind.value if member.failed_kind else ""
-    return commands.ClusterMember(
-        member.server_uuid,
-        str(member.endpoint),
-        role,
-        member.process,
-        member.failures,
-        next_try_ms,
-        member.position,
-        kind,
-    )
+    return _from_proto(*members_to_proto([member]))
 
 
 def _member(stored: commands.ClusterMember) -> Member:
-    next_try_time = None if stored.next_try_ms is None else _EPOCH + stored.next_try_ms * _MILLISECOND
-    endpoint, role = InstanceKey.parse(stored.endpoint), Role[stored.role.name]
-    kind = RecoveryKind(stored.failed_kind) if stored.failed_kind else None
-    return Member(
-        stored.server_uuid, endpoint, role, stored.process, stored.failures, next_try_time, stored.position, kind
-    )
+    return member_from_proto(_to_proto(stored))

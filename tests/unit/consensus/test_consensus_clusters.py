@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from services.consensus.core.errors import Paused
-from services.consensus.core.state.clusters import MAX_FORGOTTEN, ForgottenMember
+from services.consensus.core.state.clusters import MAX_FORGOTTEN, MAX_OTHER_EFFECTS, ForgottenMember
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     CloseRecovery,
     ClusterMember,
     Command,
+    EffectKind,
     GrantLease,
     Pause,
     Phase,
@@ -121,6 +122,30 @@ def test_primary_is_forgotten_only_with_its_cluster_and_the_list_is_bounded() ->
     assert (group.roles(), len(forgotten), forgotten[-1].server_uuid) == ({}, MAX_FORGOTTEN, "p")
     group.publish("a", recovery_id="")
     assert group.roles() == {"a": "PRIMARY"}
+
+
+def test_effect_of_a_step_is_newer_than_every_version_before_it_and_stays_with_its_member() -> None:
+    group = Group(member("a", Role.REPLICA))
+    group.apply(RegisterRecovery("r1", TOKEN, "c1", "p:3306", b"", 0))
+    for number, name in enumerate(("a", "a", *map(str, range(2 * MAX_OTHER_EFFECTS))), start=1):
+        before = group.machine.clusters.get("c1").version
+        step = StepWrite(number, Phase.INTENT, None, b"", f"{name}:3306", (EffectKind.ACKNOWLEDGES,))
+        group.apply(RecordSteps("r1", TOKEN, (step,), b""))
+        assert group.machine.clusters.get("c1").effects[-1].version > before
+    group.update(member("a", Role.LEFT))
+
+    endpoints = [effect.endpoint for effect in group.machine.clusters.get("c1").effects]
+    assert (endpoints.count("a:3306"), len(endpoints)) == (1, MAX_OTHER_EFFECTS + 2)
+
+
+def test_errant_transactions_are_known_only_until_a_member_replicates_or_leads_again() -> None:
+    known = {"acknowledged": b"bound", "errant": b"classes"}
+    group = Group(*(member(name, Role.DIVERGED, **known) for name in "abc"))
+    group.update(member("a", Role.REPLICA, **known))
+    group.publish("b", member("b", Role.PRIMARY, **known))
+
+    members = group.machine.clusters.get("c1").members
+    assert [server.server_uuid for server in members if server.acknowledged or server.errant] == ["c"]
 
 
 def test_notes_of_a_recovery_take_effect_with_its_writes_and_only_once() -> None:

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "24feb6f8a792b6a0dff666043f3c9277"
+DIGEST = "a06cfde0fd7c08dc3b3ce3dd301bc49f"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

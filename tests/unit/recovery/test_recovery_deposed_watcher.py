@@ -14,7 +14,6 @@ import pytest
 
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import ExtraTransactions
-from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Scope
@@ -23,8 +22,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.lab_world import new_recovery
-from tests.support.recovery.node import Node, dead_primary, past_failover, quiet, running
+from tests.support.recovery.node import Node, dead_primary, quiet, running
 from tests.support.recovery.topologies import (
     CLUSTER,
     READ,
@@ -202,12 +200,10 @@ async def beside_fenced_primary(policy: PlanningPolicy) -> AsyncIterator[Node]:
     a = replica("a", read_only=False, channels=())
     former = primary(reading=READ, read_only=True, executed_gtid_set=gtids(101))  # What it has alone is `EXTRA`.
     node = Node(FakeFleet(former, a), planning=policy)
-    fence = new_recovery(P, 7, RecoveryKind.FORMER_PRIMARY)
-    fenced = replace(fence, failed_server_uuid=primary().server_uuid, extra=EXTRA)
-    record = Record(fenced, open=False, fencing_token=7, log_index=5, close_time=datetime.now(UTC))
-    node.node_state.change_records([past_failover(), record], first=True)
+    record = record_of(a, diverged=former)
+    members = (member if member.endpoint == a.key else replace(member, errant=EXTRA) for member in record.members)
     async with running(node):
-        node.publish(record_of(a, diverged=former))
+        node.publish(replace(record, members=tuple(members)))
         yield node
 
 

@@ -13,10 +13,12 @@ import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from services.consensus.core.state.commands import ClusterMember, Pause, Role, UpdateCluster
+from services.consensus.core.state.commands import ClusterMember, EffectKind, Pause, Role, StepWrite, UpdateCluster
 from services.consensus.core.state.rows import CLUSTERS, Change, ChangeIndex, Row, RowsOf, put
 
 MAX_FORGOTTEN: Final = 100
+MAX_OTHER_EFFECTS: Final = 100
+"""Maximum number of effects on servers that are no members; a server may be changed before it becomes one."""
 
 _AFTER_PUBLICATION: Final = {Role.PRIMARY: Role.DEPOSED, Role.CLAIMED: Role.DEPOSED, Role.REPLICA: Role.LEFT}
 _KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING})
@@ -29,6 +31,15 @@ class ForgottenMember(Struct, frozen=True, array_like=True):
     server_uuid: str
     endpoint: str
     forget_ms: int
+
+
+class ServerEffect(Struct, frozen=True, array_like=True):
+    """The last effect of one kind on a server, recorded at `write_ms` (T4); fields as in `cluster.proto`."""
+
+    endpoint: str
+    kind: EffectKind
+    version: int
+    write_ms: int
 
 
 class Drain(Struct, frozen=True, array_like=True):
@@ -65,6 +76,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     drain: Drain | None = None
     upstreams: tuple[bytes, ...] = ()
     planned_work: bytes = b""
+    effects: tuple[ServerEffect, ...] = ()
 
     @property
     def primary_uuid(self) -> str:
@@ -109,6 +121,18 @@ class ClusterRecords:
         if not notes or cluster_id not in self._records:
             return ()
         return self._store(index, self._with_notes(self._records[cluster_id], notes))
+
+    def note_effects(self, index: int, now_ms: int, cluster_id: str, steps: Sequence[StepWrite]) -> tuple[Change, ...]:
+        """Store the effects of steps in an existing record, in place of earlier ones of the same kind and server."""
+        new = dict.fromkeys((step.instance, kind) for step in steps for kind in step.effects)
+        if not new or (record := self._records.get(cluster_id)) is None:
+            return ()
+        effects = [effect for effect in record.effects if (effect.endpoint, effect.kind) not in new]
+        endpoints = {member.endpoint for member in record.members}
+        dropped = set([effect for effect in effects if effect.endpoint not in endpoints][:-MAX_OTHER_EFFECTS])
+        effects = [effect for effect in effects if effect not in dropped]
+        effects += (ServerEffect(endpoint, kind, record.version + 1, now_ms) for endpoint, kind in new)
+        return self._store(index, replace(record, effects=tuple(effects)))
 
     def drain(self, index: int, now_ms: int, cluster_id: str, length_ms: int) -> tuple[Change, ...]:
         """Begin the drain of a cluster that has a record, or end it with a length of 0."""
@@ -176,9 +200,10 @@ class ClusterRecords:
                 members[primary_uuid] = replace(note, role=Role.PRIMARY, endpoint=members[primary_uuid].endpoint)
             elif note.role is not Role.PRIMARY and self._may_note(record.cluster_id, note.server_uuid):
                 members[note.server_uuid] = note
+        ordered = sorted(members.values(), key=lambda member: (member.endpoint, member.server_uuid))
         return replace(
             record,
-            members=tuple(sorted(members.values(), key=lambda member: (member.endpoint, member.server_uuid))),
+            members=tuple(map(_without_outdated_errant, ordered)),
             forgotten=tuple(server for server in record.forgotten if server.server_uuid not in members),
         )
 
@@ -204,12 +229,18 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
     members = tuple(member for member in record.members if member.server_uuid not in server_uuids)
     partner = "" if record.partner in server_uuids else record.partner
     record = replace(record, members=members, partner=partner)
-    return record if members else replace(record, upstreams=(), planned_work=b"")
+    return record if members else replace(record, upstreams=(), planned_work=b"", effects=())
 
 
 def _after_publication(member: ClusterMember) -> ClusterMember:
     position = "" if member.role is Role.PRIMARY else member.position  # It is from the start of its epoch.
     return replace(_without_back_off(member), role=_AFTER_PUBLICATION.get(member.role, member.role), position=position)
+
+
+def _without_outdated_errant(member: ClusterMember) -> ClusterMember:
+    """What is known of a former primary's transactions does not describe those that it gets in a later role."""
+    is_outdated = member.role in (Role.PRIMARY, Role.REPLICA) and (member.acknowledged or member.errant)
+    return replace(member, acknowledged=b"", errant=b"") if is_outdated else member
 
 
 def _without_back_off(member: ClusterMember) -> ClusterMember:

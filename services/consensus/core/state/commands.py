@@ -161,6 +161,14 @@ class ExpireLease(LogCommand, frozen=True):
     fencing_token: int
 
 
+class EffectKind(IntEnum):
+    """What a step does to its server; the numbers are those of the proto enum."""
+
+    ACKNOWLEDGES = 1
+    REASSIGNED = 2
+    WAIT_IN_DOUBT = 3
+
+
 class StepWrite(Struct, frozen=True):
     """One step as written by a command.
 
@@ -174,6 +182,7 @@ class StepWrite(Struct, frozen=True):
     hold_ms: int | None
     data: bytes
     instance: str = ""
+    effects: tuple[EffectKind, ...] = ()
 
 
 class Role(IntEnum):
@@ -200,6 +209,8 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     next_try_ms: int | None = None
     position: str = ""
     failed_kind: str = ""
+    acknowledged: bytes = b""
+    errant: bytes = b""
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -281,6 +281,8 @@ class Machine:
         # A refused or repeated write changes no rows, and must not change a role either.
         if changes and (recovery := self.journal.get(command.recovery_id)) is not None:
             changes += self.clusters.note(index, recovery.cluster_id, command.notes)
+            if not isinstance(command, CloseRecovery):
+                changes += self.clusters.note_effects(index, now_ms, recovery.cluster_id, command.steps)
             if not recovery.is_open:
                 changes += self._drain(index, now_ms, recovery.cluster_id, 0)
             elif isinstance(command, RecordSteps) and command.drain_ms is not None:

@@ -86,7 +86,7 @@ def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declara
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
         position = "" if member.role is Role.PRIMARY else member.position
-        notes.append(Member(member.server_uuid, member.endpoint, role, position=position))
+        notes.append(replace(member.without_back_off(), role=role, process=0, position=position))
     update = RecordUpdate(notes=tuple(notes), resume=True)
     return replace(declaration, effects=(*declaration.effects, "automatic recovery is on again"), update=update)
 

@@ -14,10 +14,12 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Member, Role
+from services.recovery.core.model.member import REPLACED, EffectKind, Member, Role
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.procedures.run import Run
+from services.recovery.core.safety.loss import may_have_ended_wait
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up, would_skip
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -103,6 +105,17 @@ def _role_after_step(before: Role, step: Step, recovery: Recovery) -> Role | Non
     return None
 
 
+def effects_of(step: Step) -> Iterator[EffectKind]:
+    """Yield what the record must show of a step's server; its intent lists a server before it acknowledges."""
+    is_first_write = step.state is StepState.RUNNING or (step.state is StepState.DONE and step.hold is None)
+    if is_first_write and any(switch.replica for switch in step.operations_of(SetSemiSync)):
+        yield EffectKind.ACKNOWLEDGES
+    if is_first_write and step.kind in (StepKind.PROMOTE, StepKind.ATTACH):
+        yield EffectKind.REASSIGNED
+    if may_have_ended_wait(step):
+        yield EffectKind.WAIT_IN_DOUBT
+
+
 def notes_of_publication(
     record: PublishedPrimary | None, cluster: Iterable[Instance], primary: Instance, recovery: Recovery | None = None
 ) -> list[Member]:
@@ -138,7 +151,7 @@ def notes_of_publication(
 
 
 def notes_of_end(before: PublishedPrimary | None, record: PublishedPrimary | None, run: Run) -> list[Member]:
-    """Return the roles that the steps of a recovery have established, and the back-off of its server.
+    """Return the roles that the steps of a recovery have established, and what it has found out about its server.
 
     Args:
         before: As for `notes_of_steps`.
@@ -148,12 +161,24 @@ def notes_of_end(before: PublishedPrimary | None, record: PublishedPrimary | Non
         return []
     of_steps = notes_of_steps(before, run, run.recovery.steps) if run.recovery.kind.attaches else []
     notes = {member.server_uuid: member for member in (*of_steps, *_roles_at_end(record, run)) if member.server_uuid}
+    if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
+        former = notes.get(former.server_uuid, former)
+        if (classified := _with_errant(former, run.recovery)) != former:
+            notes[former.server_uuid] = classified
     subject = member_at(record, run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)
         if (delayed := with_back_off(subject, run.recovery, run.now)) != subject:
             notes[subject.server_uuid] = delayed
     return list(notes.values())
+
+
+def _with_errant(member: Member, recovery: Recovery) -> Member:
+    """Return a server with what a later fence needs to classify its errant transactions, and with that result."""
+    if recovery.counts_as_promotion:
+        acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
+        return replace(member, acknowledged=acknowledged, errant=recovery.extra)
+    return replace(member, errant=recovery.extra or member.errant)
 
 
 def _roles_at_end(record: PublishedPrimary, run: Run) -> Iterator[Member]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from services.recovery.core.model.member import Member, Pause
+from services.recovery.core.model.member import Member, Pause, ServerEffect
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
@@ -160,6 +160,7 @@ class PublishedPrimary:
     drain: Drain | None = None
     upstreams: tuple[Upstream, ...] = ()
     planned_work: PlannedWork = field(default_factory=PlannedWork)
+    effects: tuple[ServerEffect, ...] = ()
 
     def member(self, server_uuid: str) -> Member | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)

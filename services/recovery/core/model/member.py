@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
+from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.channel import Upstream
@@ -41,6 +42,9 @@ class Member:
         next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
         position: A GTID set or position that it is known to have had; of a replaced MariaDB primary, the log state of
             its successor at that time. Empty = not known.
+        acknowledged: What it can have acknowledged as the primary, by the failover that replaced it; None = not known.
+        errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
+            member becomes the primary or a replica.
     """
 
     server_uuid: str
@@ -51,6 +55,8 @@ class Member:
     next_try_time: datetime | None = None
     position: str = ""
     failed_kind: RecoveryKind | None = None
+    acknowledged: AcknowledgedTransactions | None = None
+    errant: ExtraTransactions | None = None
 
     @property
     def had(self) -> str:
@@ -59,6 +65,24 @@ class Member:
 
     def without_back_off(self) -> Member:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)
+
+
+class EffectKind(enum.Enum):
+    """What a step does to its server, and readings do not show in time; described in `cluster.proto`."""
+
+    ACKNOWLEDGES = "acknowledges"
+    REASSIGNED = "reassigned"
+    WAIT_IN_DOUBT = "wait_in_doubt"
+
+
+@dataclass(frozen=True, slots=True)
+class ServerEffect:
+    """The last effect of one kind on a server; `version` is the first one of the cluster's record that had it."""
+
+    endpoint: InstanceKey
+    kind: EffectKind | None
+    version: int
+    write_time: datetime
 
 
 @dataclass(frozen=True, slots=True)

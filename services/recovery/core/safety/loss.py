@@ -121,7 +121,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         return unknown, objection
     if last is None or primary.flavor is None or seen_time is None or timeout is None:
         return unknown, "the executed GTID set of the failed primary was never read"
-    if any(_may_have_ended_wait(step, primary.key, seen_time) for step in (*situation.policy.fences, *situation.steps)):
+    fence_times = (step.end_time for step in situation.steps_on(primary, StepKind.FENCE) if may_have_ended_wait(step))
+    if any(time and time >= seen_time for time in (situation.policy.waits_in_doubt.get(primary.key), *fence_times)):
         return unknown, "the primary stopped responding during a fence, which may have switched semi-sync off"
 
     possible, read = _acknowledgers(situation, holdings)
@@ -144,13 +145,12 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
 
-def _may_have_ended_wait(step: Step, primary: InstanceKey, seen_time: datetime) -> bool:
-    """Return whether a step is a fence that lost its connection after a change, and after the primary's last reading.
+def may_have_ended_wait(step: Step) -> bool:
+    """Return whether a step is a fence that switches semi-sync off, and lost its connection after a change.
 
     The lock-out of a stalled primary leaves the wait as it is.
     """
-    is_interrupted = (step.kind, step.instance, step.state) == (StepKind.FENCE, primary, StepState.UNKNOWN)
-    if not is_interrupted or step.end_time is None or step.end_time < seen_time:
+    if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
         return False
     return bool(step.operations_of(SetSemiSync)) and not step.operations_of(RefuseWriteTransactions)
 

@@ -1,0 +1,429 @@
+"""The record and the table of `docs/concepts/roles.md`: scripted rounds that together reach every row."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from typing import Any
+
+import pytest
+from primacy.recovery.v1 import health_pb2
+
+from services.consensus.core.state.journal import MAX_CLOSED
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.recoveries import NO_BLOCK
+from services.recovery.core.cluster.decision import Row
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.system import new_uuid
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from tests.faults.plan import Action, Fault
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.server import Origin, Server
+from tests.simulation.nemesis import Nemesis
+from tests.simulation.node import Node
+from tests.simulation.promises import health_of
+from tests.simulation.rounds import Script, play
+from tests.simulation.scenario import Event, Scenario
+from tests.simulation.test_promises import STRICT, THREE
+from tests.simulation.test_stories import follow_advice
+from tests.support.lab.topology import InstanceSpec
+from tests.support.sites import Layout, OptionFile, SemiSync
+
+READ_ONLY = Layout("starts read-only", THREE, Flavor.MYSQL, SemiSync.OFF, OptionFile.ALL_READ_ONLY)
+WRITABLE = replace(READ_ONLY, name="starts writable", option_file=OptionFile.ALL_WRITABLE)
+SEMI_SYNC = replace(READ_ONLY, semi_sync=SemiSync.NO_TIMEOUT)
+_AT_ONCE = 25
+
+
+@dataclass(frozen=True)
+class Case:
+    """A script, and the rows that it must reach."""
+
+    script: Script
+    rows: tuple[Row, ...]
+    scenario: Scenario
+
+
+CASES: list[Case] = []
+
+
+def case(layout: Layout, *rows: Row, **features: Any) -> Callable[[Script], None]:
+    return lambda script: CASES.append(Case(script, rows, Scenario(1, layout, **features)))
+
+
+def leader(fleet: Fleet) -> Node:
+    return max(fleet.nodes, key=lambda node: bool(node.leads))
+
+
+def recovery_node(fleet: Fleet) -> RecoveryNode:
+    service = leader(fleet).recovery
+    assert service is not None
+    return service.app.node
+
+
+def roles(fleet: Fleet) -> dict[str, str]:
+    """Return the roles in the record of the first cluster, by the first part of the host name."""
+    record = recovery_node(fleet).state.primaries[fleet.clusters[0].cluster_id]
+    return {member.endpoint.host.partition(".")[0]: member.role.value for member in record.members}
+
+
+def recoveries(fleet: Fleet, kind: RecoveryKind) -> list[Recovery]:
+    return [record.recovery for record in recovery_node(fleet).state.records.values() if record.recovery.kind is kind]
+
+
+async def wait(fleet: Fleet, length_s: float) -> None:
+    """Let time pass after a fault."""
+    fleet.checker.on_fault()
+    fleet.world.changed()
+    await asyncio.sleep(length_s)
+
+
+async def inject(fleet: Fleet, action: Action, server: Server, hold_s: float = 0.0) -> None:
+    """Let an action of the random rounds hit a certain server."""
+    fleet.world.note(f"{action} {server}")
+    await getattr(Nemesis(fleet, Event(Fault(action), 0, hold_s, 1), {}), action)(server)
+    fleet.checker.on_fault()
+
+
+async def run(fleet: Fleet, line: str) -> None:
+    assert await fleet.workstation.run(line), fleet.workstation.refusal
+
+
+async def remove_channel(server: Server) -> None:
+    await server.channel.stop(receiver=True, applier=True)
+    server.channel.forget_source()
+    server.channel.configure(None)
+
+
+def set_read_only(server: Server, value: str) -> None:
+    server.variables.assign("read_only", value)
+    server.origin = Origin.PERSON
+
+
+async def restart_nodes(fleet: Fleet) -> None:
+    for node in fleet.nodes:
+        node.kill()
+    for node in fleet.nodes:
+        node.start()
+    await wait(fleet, 12)
+
+
+async def evict_journal(fleet: Fleet) -> None:
+    """Fill the journal with recoveries of other clusters, and restart the nodes, which would remember the old ones."""
+    node, process = recovery_node(fleet), leader(fleet).processes[Service.RECOVERY]
+    fleet.checker.most_records += 3 * MAX_CLOSED
+
+    async def fill() -> None:
+        cluster_id, server = str(new_uuid()), InstanceKey("elsewhere", 3306)
+        for _ in range(MAX_CLOSED // _AT_ONCE + 1):
+            recovery = Recovery(str(new_uuid()), RecoveryKind.REJOIN, cluster_id, server, started_by="ann")
+            recovery = replace(recovery, fencing_token=node.token or 0, state=RecoveryState.FAILED)
+            await node.consensus.register(recovery, (), NO_BLOCK, 0)
+            await node.consensus.close(recovery)
+
+    await asyncio.gather(*(process.spawn(fill()) for _ in range(_AT_ONCE)))
+    await restart_nodes(fleet)
+    assert not recovery_node(fleet).state.history_of(fleet.clusters[0].cluster_id)
+
+
+def assert_whole(fleet: Fleet, primaries: Collection[Server]) -> None:
+    cluster = fleet.clusters[0]
+    assert cluster.published in primaries
+    assert list(cluster.defects()) == []
+    fleet.checker.check_whole(cluster)
+
+
+@case(WRITABLE, Row.FAILED, Row.DEPOSED, Row.REJOIN)
+async def primary_returns_empty_in_the_hour_after_a_failover(fleet: Fleet) -> None:
+    cluster = fleet.clusters[0]
+    await inject(fleet, Action.KILL, cluster.members[0], 4)
+    await wait(fleet, 6)
+    emptied = cluster.rightful
+    await inject(fleet, Action.RETURN_EMPTY, emptied, 0.1)
+    await wait(fleet, 8)
+    assert (emptied.variables.read_only, cluster.published) == (True, emptied)
+
+    assert (await follow_advice(fleet)).startswith("acknowledge")
+    await asyncio.sleep(10)
+    assert await follow_advice(fleet) == f"rebuild {emptied.key}"
+    assert_whole(fleet, set(cluster.members) - {emptied})
+
+
+@case(READ_ONLY, events=(Event(Fault(Action.MOVE_TO_OTHER_CLUSTER), 0, None, 1),))
+async def former_primary_becomes_the_primary_of_another_cluster(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    await run(fleet, f"switchover {p.key} --to {r1.key}")
+    await wait(fleet, 4)
+    await inject(fleet, Action.MOVE_TO_OTHER_CLUSTER, p, 8)
+    await wait(fleet, 10)
+
+    assert (fleet.clusters[1].published, p.variables.read_only) == (p, False)
+    assert (roles(fleet), recoveries(fleet, RecoveryKind.FORMER_PRIMARY)) == ({"r1": "primary", "r2": "replica"}, [])
+
+
+@case(WRITABLE, Row.PROMOTED_BY_HAND, Row.RESTARTED_BESIDE_CLAIM, Row.ADOPT)
+async def replica_is_promoted_while_all_nodes_are_down(fleet: Fleet) -> None:
+    cluster = fleet.clusters[0]
+    p, r1, _ = cluster.members
+    await inject(fleet, Action.PROMOTE_WITHOUT_NODES, r1, 5)
+    await wait(fleet, 10)
+    assert (p.variables.read_only, r1.variables.read_only) == (True, False)
+
+    # Applications have written to the restarted primary, too, so an operator must choose.
+    assert await follow_advice(fleet) == f"adopt {r1.key} --accept-loss"
+    assert (cluster.published, cluster.lacking_on(r1)) == (r1, set())
+    assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "replica"}
+
+
+@case(READ_ONLY, Row.RESTARTED)
+async def downtime_ends_as_soon_as_the_restarted_primary_responds(fleet: Fleet) -> None:
+    p = fleet.clusters[0].members[0]
+    await run(fleet, f"downtime begin {p.key}")
+    await inject(fleet, Action.SHUT_DOWN, p, 8)
+    await run(fleet, f"downtime end {p.key}")
+    await wait(fleet, 10)
+
+    assert_whole(fleet, [p])
+    assert not recoveries(fleet, RecoveryKind.DEAD_PRIMARY)
+
+
+@case(READ_ONLY, Row.RESTARTED)
+async def promoted_server_restarts_and_a_replica_of_its_predecessor_returns_first(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    r2.kill()
+    await wait(fleet, 2)
+    p.kill()
+    await wait(fleet, 5)
+    assert fleet.clusters[0].published is r1
+    r1.kill()
+    await wait(fleet, 1)
+    r2.start()
+    await wait(fleet, 3)
+    r1.start()
+    await wait(fleet, 10)
+
+    assert not r1.variables.read_only
+    assert roles(fleet) == {"p": "deposed", "r1": "primary", "r2": "replica"}
+
+
+@case(SEMI_SYNC, Row.REBUILD)
+async def record_outlasts_the_journal(fleet: Fleet) -> None:
+    """A half-copied server does not rejoin, and the last commits of a dead primary are known to be unacknowledged."""
+    p, r1, r2, *_ = fleet.clusters[0].members
+    fleet.write_directly(p)
+    with fleet.world.cut((p.host, r1.host)), fleet.world.cut((p.host, r2.host)):
+        await asyncio.sleep(1)
+        p.kill()
+    await wait(fleet, 5)
+    await inject(fleet, Action.ADD_REPLICA, fleet.clusters[0].rightful)
+    await wait(fleet, 5)
+    copied = fleet.clusters[0].members[-1]
+    await run(fleet, f"rebuild {copied.key}")
+    await asyncio.sleep(1)
+    await inject(fleet, Action.KILL, copied, 1)
+    await wait(fleet, 20)
+    assert (copied.copies, roles(fleet)["n3"]) == ([False], "copying")
+
+    await evict_journal(fleet)
+
+    assert not await fleet.workstation.run(f"rejoin {copied.key}")
+    assert "was not completed" in fleet.workstation.refusal
+    p.start()
+    await wait(fleet, 10)
+    assert (roles(fleet)["p"], roles(fleet)["n3"]) == ("diverged", "copying")
+    errant = recoveries(fleet, RecoveryKind.FORMER_PRIMARY)[-1].extra
+    assert errant is not None
+    assert errant.never_acknowledged, errant
+    assert errant.harmless, errant
+
+
+@case(replace(READ_ONLY, fleet_policy=STRICT), Row.DRIFT)
+async def replica_is_listed_before_it_acknowledges(fleet: Fleet) -> None:
+    p = fleet.clusters[0].members[0]
+    await inject(fleet, Action.ADD_REPLICA, p)
+    new = fleet.clusters[0].members[-1]
+    assert await fleet.world.until(lambda: new.variables.replica_enabled, 20)
+    new.kill()
+    p.kill()
+    await restart_nodes(fleet)
+
+    policy = recovery_node(fleet).policies.planning(fleet.clusters[0].cluster_id)
+    assert (new.key in policy.acknowledgers, str(new.key) in policy.remembered.acknowledgers) == (True, False)
+    assert fleet.clusters[0].published is p
+
+
+@case(replace(READ_ONLY, topology=f"{THREE} r3@dc3", fleet_policy=STRICT))
+async def replica_of_a_strict_cluster_is_forgotten_only_once_it_has_stopped(fleet: Fleet) -> None:
+    cluster = fleet.clusters[0]
+    p, r1, r2, r3 = cluster.members
+    assert not await fleet.workstation.run(f"forget {r3.key}")
+    r3.kill()
+    cluster.members.remove(r3)
+    fleet.world.servers.remove(r3)
+    await wait(fleet, 3)
+    await run(fleet, f"forget {r3.key}")
+    await restart_nodes(fleet)
+    await wait(fleet, 10)
+    assert (list(roles(fleet)), health_of(fleet).verdict) == (["p", "r1", "r2"], health_pb2.VERDICT_HEALTHY)
+
+    p.kill()
+    await wait(fleet, 5)
+    assert cluster.published in (r1, r2)
+
+
+@case(READ_ONLY, Row.TWO_WRITERS)
+async def branch_that_was_cut_off_on_purpose_becomes_a_cluster(fleet: Fleet) -> None:
+    p, _, r2 = fleet.clusters[0].members
+    await inject(fleet, Action.SPLIT, r2)
+    await wait(fleet, 10)
+    assert any(f"primacy split {r2.key} --name" in remedy for remedy in await fleet.workstation.remedies())
+    await run(fleet, f"split {r2.key} --name archive")
+    await wait(fleet, 8)
+
+    assert (fleet.clusters[1].published, r2.variables.read_only, fleet.clusters[1].lacking_on(r2)) == (r2, False, set())
+    assert_whole(fleet, [p])
+
+
+@case(replace(READ_ONLY, co_primary="r1"))
+async def active_and_passive_co_primary_exchange_their_roles(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    await run(fleet, f"partner set {r1.key}")
+    await run(fleet, f"switchover {p.key} --to {r1.key}")
+    await wait(fleet, 8)
+
+    assert_whole(fleet, [r1])
+    assert (p.variables.read_only, r1.channel.replicates) == (True, True)
+
+
+@case(READ_ONLY)
+async def blank_server_is_cloned_into_a_cluster_without_an_alarm(fleet: Fleet) -> None:
+    cluster, blank = fleet.clusters[0], fleet.add_server(InstanceSpec("n", "dc1"))
+    cluster.members.append(blank)
+    adding = fleet.world.spawn(run(fleet, f"add {blank.key} --cluster {cluster.cluster_id}"))
+    for _ in range(40):
+        await asyncio.sleep(0.5)
+        service = leader(fleet).recovery
+        assert service is not None
+        assert all(health.verdict != health_pb2.VERDICT_CRITICAL for health in service.health.clusters.values())
+    await adding
+
+    assert (roles(fleet)["n"], len(recovery_node(fleet).state.primaries)) == ("replica", 1)
+
+
+@case(READ_ONLY, Row.HANDS_OFF, Row.PROMOTED_BY_HAND, Row.CLAIM_ENDED)
+async def promotion_by_hand_is_taken_back_during_a_pause(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    await run(fleet, f"pause {p.key}")
+    p.kill()
+    await wait(fleet, 3)
+    await remove_channel(r1)
+    set_read_only(r1, "OFF")
+    await wait(fleet, 6)
+    assert roles(fleet) == {"p": "primary", "r1": "claimed", "r2": "replica"}
+    set_read_only(r1, "ON")
+    await wait(fleet, 6)
+
+    assert roles(fleet) == {"p": "primary", "r1": "deposed", "r2": "replica"}
+
+
+@case(READ_ONLY, has_failover_hook=True)
+async def adoption_calls_the_hooks_of_a_failover(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    await remove_channel(r1)
+    set_read_only(r1, "OFF")
+    await wait(fleet, 2)
+    await run(fleet, f"adopt {r1.key} --accept-loss")
+
+    assert [text for _, text in fleet.world.timeline if "hook:" in text] == [f"  hook: {r1.key} replaces {p.key}"]
+    assert not fleet.checker.open_recoveries
+
+
+@case(READ_ONLY, Row.FENCE_LIFTED, Row.STRANDED)
+async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> None:
+    cluster = fleet.clusters[0]
+    p, *replicas = cluster.members
+    fleet.write_directly(p)
+    with fleet.world.cut((p.host, "r1.dc2")), fleet.world.cut((p.host, "r2.dc3")):
+        await asyncio.sleep(1.5)
+        p.kill()
+    await inject(fleet, Action.KILL, p, 4)
+    await wait(fleet, 6)
+    assert roles(fleet)["p"] == "diverged"
+    set_read_only(p, "OFF")
+    await wait(fleet, 6)
+    assert p.variables.read_only
+
+    (replica,) = (server for server in replicas if server is not cluster.published)
+    await remove_channel(replica)
+    with fleet.world.cut((p.host, replica.host)):  # It must not receive the errant transactions.
+        fleet.attach(replica, p)
+        await wait(fleet, 10)
+    assert (replica.channel.replicates, replica.channel.info.source) == (True, cluster.endpoint)
+
+
+@case(WRITABLE, Row.STARTED_WRITABLE)
+async def replica_starts_writable(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    await inject(fleet, Action.KILL, r1, 2)
+    await wait(fleet, 8)
+
+    assert r1.variables.read_only
+    assert_whole(fleet, [p])
+
+
+@case(READ_ONLY, Row.LOST_DATA)
+async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
+    p, *replicas = fleet.clusters[0].members
+    snapshot = p.data.snapshot()
+    await asyncio.sleep(3)
+    await run(fleet, f"downtime begin {p.key}")
+    p.kill()
+    p.data, p.has_lost_data = snapshot, True
+    await inject(fleet, Action.KILL, p, 2)
+    await wait(fleet, 3)
+    await run(fleet, f"downtime end {p.key}")
+    await wait(fleet, 8)
+
+    assert p.variables.read_only
+    assert fleet.clusters[0].published in replicas
+
+
+@case(READ_ONLY, Row.READ_ONLY)
+async def primary_that_was_made_read_only_is_reopened_only_by_policy(fleet: Fleet) -> None:
+    p = fleet.clusters[0].members[0]
+    set_read_only(p, "ON")
+    await wait(fleet, 12)
+    assert (p.variables.read_only, fleet.clusters[0].published) == (True, p)
+    await run(fleet, "policy set fleet --recover-read-only-primary")
+    await wait(fleet, 6)
+
+    assert_whole(fleet, [p])
+
+
+@case(replace(READ_ONLY, topology="p@dc1 -> r1@dc2(r2@dc3)"), Row.DEAD_SOURCE)
+async def replica_of_a_dead_replica_is_relocated(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    r1.kill()
+    await wait(fleet, 8)
+
+    assert (r2.channel.replicates, r2.channel.info.source) == (True, p.key)
+
+
+@pytest.mark.parametrize("scripted", CASES, ids=lambda scripted: scripted.script.__name__)
+def test_script_ends_as_the_table_says(scripted: Case) -> None:
+    async def settled(fleet: Fleet) -> None:
+        await asyncio.sleep(3)
+        await scripted.script(fleet)
+
+    outcome = play(scripted.scenario, script=settled)
+
+    assert not outcome.violations, outcome.report()
+    assert [row for row in scripted.rows if not outcome.coverage.counts["rows", row.name.lower()]] == []
+
+
+def test_every_row_has_a_script() -> None:
+    assert {row for scripted in CASES for row in scripted.rows} == set(Row)
