@@ -15,6 +15,7 @@ from typing import Final
 from primacy.recovery.v1 import health_pb2
 
 from services.consensus.api.convert import recovery_to_proto
+from services.consensus.core.state.commands import Role
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.machine import Machine
 from services.recovery.core import operations as op
@@ -47,6 +48,8 @@ _WRITING_S: Final = 3.0
 """A server that has acknowledged a write within this time counts as a writer."""
 _NOTICE_S: Final = 0.5
 """A guard cannot know what has changed this shortly before an operation."""
+_UNSEEN_S: Final = 10.0
+"""Two poll intervals. A branch that was cut off this shortly before the last write looks like a promotion by hand."""
 
 
 @dataclass(slots=True)
@@ -73,6 +76,7 @@ class Checker:
         accepts_loss: An operator is running a command with `--accept-loss`.
         last_fault_s: When a fault last began or ended.
         most_records: With this many changes of the journal, recoveries do not end.
+        last_error: That of the last requested recovery.
     """
 
     world: World
@@ -85,10 +89,14 @@ class Checker:
     accepts_loss: bool = False
     last_fault_s: float = 0.0
     most_records: int = 1500
+    last_error: str = ""
     open_recoveries: dict[str, None] = field(default_factory=dict)
     _applied_index: int = 0
     _closed: set[str] = field(default_factory=set)
     _record_count: int = 0
+    _hands_off_s: float = 0.0
+    _unclaimed: dict[Server, bool] = field(default_factory=dict)
+    """Servers that a person has promoted and the record does not show as such; True: no node could see it in time."""
     _promotions: dict[str, _Promotion] = field(default_factory=dict)
     _since_s: dict[Hashable, float] = field(default_factory=dict)
     _written_s: dict[Server, float] = field(default_factory=dict)
@@ -132,8 +140,12 @@ class Checker:
     def on_promoted_by_hand(self, server: Server) -> None:
         """Record the decision of a person, who thereby gives up what the server lacks."""
         cluster = self.cluster_of(server)
+        primary = cluster.published
+        if primary is not None and primary.runs and primary.admits(Account.APPLICATION):
+            return  # A failover has ended while the operator's statements waited, so this is a second writer.
         cluster.rightful = server
         cluster.owed &= server.data.rows
+        self._unclaimed[server] = False
 
     def on_loss_accepted(self) -> None:
         """Record that an operator has given up what the published primaries lack."""
@@ -149,6 +161,8 @@ class Checker:
         if recovery is None:
             return
         is_automatic = recovery.started_by == AUTOMATIC
+        if recovery.kind is RecoveryKind.REBUILD and operation == op.SetReadOnly(True, administrators=False):
+            self._end_claims_about(server)
         if not self.is_allowed_to_act and is_automatic:
             self.violate(Violation.POLICY_IGNORED, f"a {recovery.kind.value} changes {server}")
         others = (other for other in self.clusters if other is not cluster and other.cluster_id == recovery.cluster_id)
@@ -158,10 +172,14 @@ class Checker:
         elif operation.enables_writes and server.variables.read_only:
             self._before_writes(cluster, server, recovery, is_automatic=is_automatic)
 
+    def _end_claims_about(self, replaced: Server) -> None:
+        """Stop judging its writes by the loss of its failover. A copy admits administrators, as the limits state."""
+        for promotion in self._promotions.values():
+            promotion.replaced = None if promotion.replaced is replaced else promotion.replaced
+
     def _before_writes(self, cluster: Cluster, server: Server, recovery: Recovery, *, is_automatic: bool) -> None:
         self.observe()
-        for promotion in self._promotions.values():  # The guards below judge whether it may write again.
-            promotion.replaced = None if promotion.replaced is server else promotion.replaced
+        self._end_claims_about(server)  # The guards below judge whether it may write again.
         age_s = self.world.now_s - self.world.moment_of(recovery.start_time) if recovery.start_time else 0
         known = [member for member in cluster.members if member is not server and member not in cluster.strays]
         steady = [member for member in known if self._duration_s(("reachable", member)) > age_s + _NOTICE_S]
@@ -180,12 +198,15 @@ class Checker:
                 self.violate(Violation.SECOND_PROMOTION if is_chosen else Violation.AVOIDABLE_LOSS, evidence)
         old = cluster.published
         is_sound = old is cluster.rightful and old is not server and not (cluster.lacking_on(old) or old.has_lost_data)
-        if is_sound and is_automatic and self._duration_s(("in service", old)) > age_s + 0.05:
+        # After a downtime, primacy must probe again. Otherwise a crash is a reason until a probe shows the restart.
+        notice_s = 0.05 if old is not None and old.start_s <= self._hands_off_s else _NOTICE_S
+        if is_sound and is_automatic and self._duration_s(("in service", old)) > age_s + notice_s:
             self.violate(Violation.NEEDLESS_FAILOVER, f"{old} is replaced, although it was in service before")
 
     def before_copy(self, server: Server, copy: Data) -> None:
         cluster = self.cluster_of(server)
         cluster.strays = [stray for stray in cluster.strays if stray is not server]
+        self._end_claims_about(server)
         only_here = (cluster.owed & server.data.rows) - copy.rows
         for member in cluster.members:
             only_here -= member.data.rows if member is not server else set()
@@ -202,6 +223,10 @@ class Checker:
         for primary in machine.directory.changed_since(since):
             self._on_published(primary)
         for cluster in self.clusters:
+            for member in machine.clusters.get(cluster.cluster_id).members if self._unclaimed else ():
+                server = self.world.server_at(InstanceKey.parse(member.endpoint))
+                if server is not None and member.role in (Role.CLAIMED, Role.PRIMARY):
+                    self._unclaimed.pop(server, None)
             if machine.clusters.get(cluster.cluster_id).drain and not machine.journal.open_of(cluster.cluster_id):
                 self.violate(Violation.NOT_SETTLED, f"the drain of {cluster.name} outlives its switchover")
         for record in machine.journal.changed_since(since):
@@ -231,6 +256,8 @@ class Checker:
         self.world.note(f"  published {endpoint.host}{'' if primary.recovery_id else ' without a recovery'}")
         replaced = cluster.published
         cluster.cluster_id, cluster.endpoint, cluster.epoch = primary.cluster_id, endpoint, primary.epoch
+        if server is not None and server not in cluster.members:
+            self._take_back(cluster, self.cluster_of(server))
         if server is None or server not in cluster.members:
             return
         lost = [cluster.writes[row] for row in sorted(cluster.owed - server.data.rows)]
@@ -242,6 +269,15 @@ class Checker:
             self.violate(Violation.SILENT_LOSS, f"{server} is published without {len(rows)} acknowledged writes")
         cluster.owed &= server.data.rows
 
+    def _take_back(self, cluster: Cluster, branch: Cluster) -> None:
+        """End a branch that primacy had to take for the successor of a primary that failed at the same time."""
+        last_write_s = max((write.time_s for write in cluster.writes.values()), default=0.0)
+        if not branch.cluster_id and last_write_s < branch.split_s + _UNSEEN_S:
+            self.clusters.remove(branch)
+            cluster.members += branch.members
+            cluster.writes |= branch.writes
+            branch.members = []
+
     def _on_closed(self, recovery: Recovery) -> None:
         loss, promotion = recovery.loss, self._promotions.get(recovery.recovery_id)
         successor = f" -> {recovery.successor.host}" if promotion and recovery.successor else ""
@@ -251,6 +287,7 @@ class Checker:
             f"  {recovery.kind.value} of {recovery.failed.host}{successor}: {recovery.state.value}{claim}{error}"
         )
         self.coverage.count_recovery(recovery)
+        self.last_error = self.last_error if recovery.started_by == AUTOMATIC else recovery.error
         if promotion is not None and loss is not None and loss.state is not LossState.UNKNOWN:
             promotion.is_proven_lossless = loss.state is LossState.PROVEN_NONE
             promotion.assumes_no_restart = "if it restarts unseen" in loss.proof
@@ -319,6 +356,7 @@ class Checker:
         self.observe()
 
     def observe(self) -> None:
+        self._hands_off_s = self.world.now_s if self.hands_off_count else self._hands_off_s
         for server in self.world.servers:
             hosts = [node.host for node in self.nodes] + [member.host for member in self.cluster_of(server).members]
             is_linked = all(self.world.is_open(host, server.host) for host in hosts if host in self.world.sites)
@@ -358,10 +396,22 @@ class Checker:
     def _is_writing(self, server: Server) -> bool:
         return self.world.now_s - self._written_s.get(server, 0) < _WRITING_S
 
+    def _is_promotion_hidden(self, cluster: Cluster) -> bool:
+        """Return whether a server that a person has promoted was cut off or had restarted when the primary returned.
+
+        primacy then keeps the primary, and reports the other server later: see the limits in `roles.md`.
+        """
+        promoted, primary = cluster.rightful, cluster.published
+        if promoted in self._unclaimed and primary is not None and primary.runs and self._may_act_on(primary):
+            is_visible = promoted.runs and promoted.origin is Origin.PERSON and self._may_act_on(promoted)
+            self._unclaimed[promoted] |= not is_visible
+        return self._unclaimed.get(promoted, False)
+
     def _sample_writers(self, cluster: Cluster) -> None:
+        is_hidden = self._is_promotion_hidden(cluster)
         for server in cluster.members:
             is_unchecked = self._is_writing(server) and self._may_act_on(server) and server.origin is not Origin.PERSON
-            is_known = server is cluster.published or server not in cluster.strays
+            is_known = not is_hidden if server is cluster.published else server not in cluster.strays
             if self._lasts(("stray", server), is_unchecked and is_known and server is not cluster.rightful):
                 violation = Violation.TWO_WRITERS if self._is_writing(cluster.rightful) else Violation.UNFENCED_WRITER
                 self.violate(violation, f"{server} acknowledges writes, although {cluster.rightful} has replaced it")
@@ -392,7 +442,8 @@ class Checker:
         primary = cluster.published
         if primary is not cluster.rightful or not self._may_act_on(primary) or cluster.lacking_on(primary):
             return False
-        has_rival = any(member.admits(Account.APPLICATION) for member in cluster.members if member.runs)
+        undeclared = (member for branch in self.clusters if not branch.cluster_id for member in branch.members)
+        has_rival = any(member.admits(Account.APPLICATION) for member in (*cluster.members, *undeclared) if member.runs)
         is_intact = primary not in cluster.strays and not cluster.destroyed and not primary.has_lost_data
         return primary.runs and primary.origin is Origin.START and is_intact and not has_rival
 

@@ -48,6 +48,7 @@ class Cluster:
             and neither a record nor a person has given them up.
         destroyed: Rows of which a fault has destroyed every copy.
         strays: Members that primacy cannot know as such: they came back empty or under another address.
+        split_s: When an operator cut it off from the first cluster.
         upstream: The cluster from which its primary imports.
     """
 
@@ -62,6 +63,7 @@ class Cluster:
     owed: set[int] = field(default_factory=set)
     destroyed: set[int] = field(default_factory=set)
     strays: list[Server] = field(default_factory=list)
+    split_s: float = 0.0
     upstream: Cluster | None = None
 
     @property

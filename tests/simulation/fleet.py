@@ -47,7 +47,7 @@ class Fleet:
         self.checker = Checker(world, scenario.policy.acts, self.clusters, Coverage())
         self._chance = random.Random(f"fleet {scenario.seed}")
         self._rows = itertools.count(1)
-        self._has_own_client: list[Server] = []
+        self._direct_clients: dict[Server, asyncio.Task[None]] = {}
         self.routed: list[tuple[Router, Application]] = []
         topologies = {"shop": scenario.layout.topology} | (
             {"mail": _OTHER_CLUSTER} if scenario.has_other_cluster else {}
@@ -188,14 +188,18 @@ class Fleet:
 
     def write_directly(self, server: Server) -> None:
         """Start an application that writes to one address for as long as the server stays in its cluster."""
-        if server not in self._has_own_client:
-            self._has_own_client.append(server)
+        if server not in self._direct_clients:
             key, cluster, application = (
                 server.key,
                 self.checker.cluster_of(server),
                 self.application_in(self.world.sites[server.host]),
             )
-            self.world.spawn(application.run(lambda: key if server in cluster.members else None, _STALE_PAUSE_S))
+            writing = application.run(lambda: key if server in cluster.members else None, _STALE_PAUSE_S)
+            self._direct_clients[server] = self.world.spawn(writing)
+
+    def stop_direct_client(self, server: Server) -> None:
+        if server in self._direct_clients and self._direct_clients[server].cancel():
+            self.world.note(f"stop the application of {server}")
 
     async def _keep_stale_clients(self, cluster: Cluster) -> None:
         while True:

@@ -455,7 +455,8 @@ class Nemesis:
         """Cut a replica off on purpose, as the primary of a new application."""
         if self._is_spare(replica) and await self._detach(replica):
             self._cluster.members.remove(replica)
-            self._fleet.clusters.append(Cluster(self._world, f"branch of {replica}", [replica], replica))
+            branch = Cluster(self._world, f"branch of {replica}", [replica], replica, split_s=self._world.now_s)
+            self._fleet.clusters.append(branch)
             self._fleet.write_directly(replica)
 
     async def move_to_other_cluster(self, replica: Server) -> None:

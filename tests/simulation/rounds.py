@@ -35,10 +35,11 @@ _QUIET_S: Final = 3.0
 """A cluster has settled when it has been whole for this long; a primary is probed every second."""
 _REMEDY_S: Final = 6.0
 _REOPEN_S: Final = 20.0
-_MOST_REMEDIES: Final = 10
+_MOST_REMEDIES: Final = 16
 _NO_OUTPUT: Final = logging.NullHandler()
 _PLAIN: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message"}
 _UPGRADE: Final = re.compile(r"upgrade (\S+) to version")
+_STOP_CLIENTS: Final = re.compile(r"privileged clients (?:that )?write to (\S+),")
 
 Script = Callable[[Fleet], Awaitable[None]]
 
@@ -179,6 +180,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
         fleet.checker.is_allowed_to_act = True
         await primacy.insist("policy set fleet --mode act")
         await _settle(fleet, _REMEDY_S)
+    has_waited = True
     for _ in range(_MOST_REMEDIES):
         if _is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster:
             return
@@ -187,6 +189,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
         except grpc.aio.AioRpcError:
             await asyncio.sleep(_REMEDY_S)
             continue
+        _stop_clients(fleet, " ".join(remedies))
         if await _upgrade(fleet, remedies):
             continue
         choices = [
@@ -195,9 +198,13 @@ async def _follow_remedies(fleet: Fleet) -> None:
             for place, commands in enumerate(alternatives(remedy))
             if commands and tried.count(commands) < 2 and _is_sensible(fleet, commands)
         ]
-        if not choices:
+        if not choices and has_waited:
             break
-        commands = min(choices, key=lambda choice: choice[:2])[2]
+        if has_waited := not choices:  # primacy has as much time after the last command as after the faults.
+            await _settle(fleet, _SETTLE_S)
+            continue
+        # An operator who has cut off a branch declares it first.
+        commands = min(choices, key=lambda choice: (choice[0], not choice[2][0].startswith("split"), choice[1]))[2]
         tried.append(commands)
         fleet.checker.coverage.count("claims", "remedy")
         for line in commands:
@@ -208,6 +215,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
                 fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
             fleet.checker.accepts_loss = False
+            _stop_clients(fleet, fleet.checker.last_error)
     if not _is_whole(fleet):
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
 
@@ -221,6 +229,13 @@ async def _follow_refusal(fleet: Fleet, line: str) -> bool:
         return False
     await _settle(fleet, _REMEDY_S)
     return not advice.startswith("policy") or await primacy.run(line)
+
+
+def _stop_clients(fleet: Fleet, advice: str) -> None:
+    """Stop the applications that write directly to a server, if advice asks for that."""
+    for endpoint in _STOP_CLIENTS.findall(advice):
+        if (server := fleet.world.server_at(InstanceKey.parse(endpoint))) is not None:
+            fleet.stop_direct_client(server)
 
 
 async def _upgrade(fleet: Fleet, remedies: Sequence[str]) -> bool:

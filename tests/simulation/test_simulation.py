@@ -65,6 +65,8 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(
             5030, Violation.USELESS_REMEDY, id="the applier of a restarted replica waits for acknowledgements"
         ),
+        pytest.param(4355, Violation.USELESS_REMEDY, id="the primary is gone, and only its predecessor is left"),
+        pytest.param(4414, Violation.FALSE_NO_LOSS, id="the start of an applier admits privileged clients"),
         pytest.param(4204, Violation.FALSE_HEALTHY, id="a restored former primary skips its own transactions"),
         pytest.param(7109, Violation.USELESS_REMEDY, id="a primary that restarts writable keeps its restored channel"),
         pytest.param(7052, Violation.USELESS_REMEDY, id="a replica resumes in a log that is out of order"),

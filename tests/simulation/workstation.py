@@ -45,6 +45,7 @@ _SWITCHES: Final = {
     "--prevent-cross-data-center": "prevent_cross_data_center",
     "--recover-read-only-primary": "recover_read_only_primary",
     "--rebuild-automatically": "rebuild_automatically",
+    "--rebuild-by-hook": "rebuild_by_hook",
 }
 
 Call = tuple[Api[Any], Any]
@@ -80,6 +81,8 @@ def call_of(line: str) -> Call | None:
             return TOPOLOGY, topology_pb2.RelocateRequest(instance=instance, source=source)
         case ["replication", "start" | "restart" as verb, instance]:
             return TOPOLOGY, getattr(topology_pb2, f"{verb.title()}ReplicationRequest")(instance=instance)
+        case ["replication", "reset", instance]:
+            return TOPOLOGY, topology_pb2.ResetReplicaRequest(instance=instance)
         case ["replication", "repoint" | "reattach" as verb, instance]:
             return TOPOLOGY, getattr(topology_pb2, f"{verb.title()}Request")(instance=instance)
         case ["discover", instance]:

@@ -87,7 +87,7 @@ async def resume(
 @command(timeout="60s")
 async def adopt(
     session: CommandSession,
-    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A writable member without a running source.")],
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member without a running source.")],
     accept_loss: AcceptLossOption = False,
     reason: ReasonOption = "",
     plan: PlanOption = False,

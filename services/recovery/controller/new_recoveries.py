@@ -68,7 +68,7 @@ def requested_recovery(
 
 def adoption(node: RecoveryNode, record: PublishedPrimary, successor: Instance, loss: Loss, owner: str) -> Recovery:
     """Return a forced failover whose promotion an operator has already made."""
-    now, outcome = utc_now(), "promoted by hand, and declared the primary by an operator"
+    now, outcome = utc_now(), "declared the primary by an operator"
     return _new(
         node,
         RecoveryKind.FORCED_TAKEOVER,

@@ -175,6 +175,8 @@ class Session(ABC):
         """A promotion has read the server as read-only, and has not sent the operation that enables writes."""
         self.earlier_clients: set[str] = set()
         """MariaDB: those that were connected before this session locked them out."""
+        self.keeps_clients_out = False
+        """MariaDB: the server was last read as a replica on which `tx_read_only` also binds privileged accounts."""
         self.progress = ""
         """What a long wait has observed last, in one sentence."""
         self.running = ""

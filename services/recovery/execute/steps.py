@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
@@ -36,6 +36,7 @@ from services.recovery.core.operations import (
     Operation,
     Operations,
     PersistOptions,
+    RefuseAllWrites,
     ResetReplica,
     SetReadLock,
     SetSemiSync,
@@ -63,6 +64,7 @@ from services.shared.topology.key import InstanceKey
 
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
 _RECENT: Final = timedelta(milliseconds=100)
+_SHORT_LOCK_WAIT: Final = timedelta(seconds=1)
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
 
@@ -115,7 +117,9 @@ class Work(Generic[CommandT_co]):
         return replace(self.command.instance, flavor=dialect.flavor, version=dialect.version_text)
 
     def read(self) -> Instance:
-        return self.session.read_server(self.instance)
+        state = self.session.read_server(self.instance)
+        self.session.keeps_clients_out = bool(state.read_only and state.tx_read_only and state.sources)
+        return state
 
     def reader(self, key: InstanceKey) -> Session:
         """Return a session, not open, that reads another server and waits for it as long as for this one."""
@@ -214,15 +218,39 @@ class Work(Generic[CommandT_co]):
         self, operation: Operation, within: timedelta | None = None, then_read: Sequence[Ahead] = ()
     ) -> bool:
         """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
-        if isinstance(operation, StartReplica) and Threads.SQL in operation.threads:
-            self.admit(self.limits.stopping)
+        starts_applier = isinstance(operation, StartReplica) and Threads.SQL in operation.threads
         within = within or self.limits.stop
-        return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within, then_read)
+        with self._admitting_applier() if starts_applier and self.session.dialect.mariadb else nullcontext():
+            return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within, then_read)
+
+    @contextmanager
+    def _admitting_applier(self) -> Iterator[None]:
+        """Lift `tx_read_only` for an applier that starts in a block; a replica that had it gets it again afterwards.
+
+        The global read lock keeps privileged clients from writing meanwhile, unless a long query delays it.
+        """
+        bound = self.limits.stopping
+        if not self.session.keeps_clients_out:
+            self.admit(bound)
+            yield
+            return
+        self.limit_lock_waits(_SHORT_LOCK_WAIT)
+        with suppress(StatementFailed, PrivilegeMissing):
+            self.send(SetReadLock(True), bound)
+        self.admit(bound)
+        try:
+            yield
+        finally:
+            if self.session.is_open:
+                self.send(RefuseAllWrites(administrators=self.instance.super_read_only, replicates=True), bound)
+                self.send(SetReadLock(False), bound)
+                self.session.keeps_clients_out = True
 
     def admit(self, bound: timedelta) -> None:
         """Send `AdmitWrites` to a MariaDB server."""
         if self.session.dialect.mariadb:
             self.session.send(AdmitWrites(), self.guard, bound)
+            self.session.keeps_clients_out = False
 
     def limit_lock_waits(self, timeout: timedelta) -> None:
         """Set how long statements wait for a lock, in whole seconds: a waiting one may block every commit."""

@@ -9,6 +9,7 @@ from services.recovery.core import operations as op
 from services.shared.mysql.errors import StatementFailed
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.server import WaitCause
 from tests.simulation.model.data import ChannelInfo
 from tests.simulation.model.rescue import Rescue
 from tests.simulation.model.server import Server
@@ -110,6 +111,8 @@ async def _change_rescue(server: Server, operation: op.Operation) -> None:
 
 
 async def _change_channel(server: Server, operation: op.Operation) -> None:
+    if server.stalled is WaitCause.STORAGE:  # Each of these statements writes the state of the channel.
+        await server.world.until(lambda: server.stalled is not WaitCause.STORAGE)
     channel, info = server.channel, server.data.channel
     match operation:
         case op.StopReplica(threads=threads):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -178,6 +179,20 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     assert wait.blocked.unblocks.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
     assert "`primacy split a:3306 --name NEW`" in wait.blocked.unblocks
     assert decided(UP, BY_HAND, B).waits[0].blocked.unblocks.startswith("`primacy read-only a:3306 on`")
+
+
+def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
+    gone = replace(DEAD, reading=replace(DEAD.reading, error_number=errno.ECONNREFUSED))
+    (wait,) = decided(gone, DETACHED, role=Role.DEPOSED).waits
+    assert "`primacy adopt a:3306 --accept-loss` gives up" in wait.blocked.unblocks
+    assert not decided(gone, DETACHED, role=Role.COPYING).waits
+    assert not decided(gone, DETACHED, ORPHAN, role=Role.DEPOSED).waits
+
+
+def test_rewound_primary_is_not_confirmed_while_no_replica_responds() -> None:
+    rewound = replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
+    decision = decided(rewound, replace(A, reading=UNREADABLE))
+    assert (started(decision), roles(decision)) == ((Row.LOST_DATA, FENCE, "p"), {})
 
 
 def test_branch_from_before_the_outage_is_not_adopted() -> None:

@@ -76,6 +76,15 @@ def test_adoption_is_refused(server: Instance, role: Role, reason: str) -> None:
         adoption(record(a=role), [WRITER, server, B], server)
 
 
+def test_read_only_member_without_a_source_is_adopted_only_while_no_server_takes_writes() -> None:
+    detached = replace(PROMOTED, read_only=True)
+    adopted = adoption(record(), [primary(), detached], detached)
+    assert (adopted.primary, adopted.abandoned) == (detached, {P: ""})
+    assert "`primacy read-only a:3306 off`" in adopted.effects[-1]
+    with pytest.raises(DeclarationRefused, match="is not writable"):
+        adoption(record(), [WRITER, detached], detached)
+
+
 def test_split_takes_the_branch_and_never_the_primary() -> None:
     below = replica("b", source=A.key)
     notes = split(record(), [WRITER, PROMOTED, below], PROMOTED, "archive").update.notes

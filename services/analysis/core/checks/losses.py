@@ -14,9 +14,9 @@ from typing import Final, TypeVar
 
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
-from services.shared.mysql.extra_transactions import written_as_replica
+from services.shared.mysql.extra_transactions import extra_of, written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -24,6 +24,7 @@ SetT = TypeVar("SetT", MysqlGtidSet, MariadbGtidSet)
 
 _LONGEST: Final = 200
 """Maximum length of a GTID set in a sentence; the finding contains the full set."""
+_MOST_REBUILDS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,8 +134,22 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         else:
             first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
             first += " the loss"
-        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --reason WHY`, and rebuild what differs"
-        yield Seen(server.key, text, remedy, rewind.gtid_set)
+        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --reason WHY`"
+        yield Seen(server.key, text, remedy + _rebuilds_after(server, rewind, view), rewind.gtid_set)
+
+
+def _rebuilds_after(rewound: Instance, rewind: Rewind, view: ClusterView) -> str:
+    """Return the rebuilds that end a rewind. No finding names them later: GTIDs that are used again look equal."""
+    differing = [rewound] if view.cluster.primary not in (None, rewound.key) else []
+    differing = differing or [
+        server
+        for server in view.in_order()
+        if server is not rewound
+        if rewind.reused or not rewind.gtid_set or (extra := extra_of(server, rewound)) is None or extra
+    ]
+    rebuilds = [f"`primacy rebuild {server.key}`" for server in differing[:_MOST_REBUILDS]]
+    rebuilds += ["the same for the other replicas"] if len(differing) > _MOST_REBUILDS else []
+    return f", and {', '.join(rebuilds)}, which gives up the rows that differ" if rebuilds else ""
 
 
 def _shown(text: str) -> str:
@@ -155,7 +170,8 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
         elif not errant and instance.key not in with_losses and (newest := _overtaken_write(instance, view)):
             remedy = (
-                f"its binary log has them under server id {instance.server_id}; rebuild it if they changed data;"
+                f"its binary log has them under server id {instance.server_id};"
+                f" `primacy rebuild {instance.key}` removes them if they changed data;"
                 " otherwise stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
             )
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", remedy)

@@ -168,7 +168,8 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
         published = f"the published primary is {primary.key}"
         demote = f"`primacy read-only {server.key} on`; then `primacy rejoin {server.key}`"
         if not server.writable:
-            remedy = "stop these clients, and revoke the privilege that exempts their accounts from read_only"
+            revoke = "revoke the privilege that exempts their accounts from read_only"
+            remedy = f"stop the privileged clients that write to {server.key}, and {revoke}"
             yield Seen(server.key, f"clients write to it although it is read-only; {published}", remedy)
         elif primary.leads:
             if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
@@ -321,15 +322,16 @@ def broken(view: ClusterView) -> Iterator[Seen]:
             yield from _skips_its_own(replica, channel, view)
             continue
         remedy = f"remove the cause, then `primacy replication start {replica.key}`"
+        rebuild = view.after_upgrade(replica, f"`primacy rebuild {replica.key}` replaces its data")
         source = view.at(channel.source)
         if source is not None and source.rewind is not None:
             remedy = f"do not start it: the position of {source.key} went backwards, so their rows may differ"
         elif number in BINLOG_UNAVAILABLE and thread == "receiver":
-            remedy += f"; or `primacy rebuild {replica.key}` replaces its data, if its source lacks what it needs"
+            remedy += f"; or {rebuild}, if its source lacks what it needs"
         elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
             remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
         elif thread == "applier":
-            remedy += f"; or `primacy rebuild {replica.key}` replaces its data, if its rows differ"
+            remedy += f"; or {rebuild}, if its rows differ"
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
 
 

@@ -161,6 +161,7 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
         return
     yield from _fences(members, primary)
     yield from _two_writers(members, primary)
+    yield from _without_replica(members, primary)
     if claimed := members.with_role(Role.CLAIMED):
         yield from _claims(members, primary, claimed)
     elif primary.stranger is not None:
@@ -201,6 +202,15 @@ def _two_writers(members: Members, primary: Server) -> Iterator[Wait]:
         is_rival = server.role is Role.CLAIMED and not primary.has_restarted
         if is_rival or (server.role in (Role.REPLICA, Role.LEFT) and server.is_promoted_by_hand):
             yield members.wait(Row.TWO_WRITERS, server.key, *remedies.of_two_writers(members, primary, server))
+
+
+def _without_replica(members: Members, primary: Server) -> Iterator[Wait]:
+    """Rows 10 and 11: only an operator can replace the primary with a member that was not its replica."""
+    if members.state.open is not None or members.with_role(Role.CLAIMED) or primary.takes_writes:
+        return
+    is_lost = members.lost_in_restart(primary) if primary.reading is not None else members.takes_no_writes(primary)
+    if is_lost and (heirs := members.heirs(primary)):
+        yield members.wait(Row.FAILED, primary.key, *remedies.of_missing_replica(primary, heirs))
 
 
 def _claims(members: Members, primary: Server, claimed: list[Server]) -> Iterator[Action | Wait]:
@@ -313,7 +323,7 @@ def _obstacle(members: Members, action: Action) -> _Obstacle | None:
     plan = members.state.plan(action)
     if plan.successor is not None and (action.row is not Row.ADOPT or plan.successor == action.target):
         return None
-    return _Obstacle(blocked_by(action.finding, remedies.of_refusal(action, plan)), plan)
+    return _Obstacle(blocked_by(action.finding, remedies.of_refusal(members, action, plan)), plan)
 
 
 def _choose(members: Members, calls: list[Action | Wait]) -> Decision:

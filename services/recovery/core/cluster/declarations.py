@@ -92,7 +92,10 @@ def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declara
 
 
 def adoption(record: PublishedPrimary, servers: Sequence[Instance], server: Instance) -> Declaration:
-    """Make a writable member the primary. Every other server that acts as a primary is deposed."""
+    """Make a member the primary. Every other server that acts as a primary is deposed.
+
+    It may be read-only if it has no source and no server takes writes: a failover cannot promote such a member.
+    """
     if server.server_uuid == record.server_uuid:
         return Declaration((f"{server.key} is already the primary",))
     declaration = _succession(record, servers, server)
@@ -106,7 +109,7 @@ def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor
     _require_own_data(record, successor)
     if successor.group is not None:
         raise DeclarationRefused(why_never_writable(successor) or f"the group of {successor.key} chooses its primary")
-    if not successor.writable:
+    if not successor.writable and (successor.sources or any(server.takes_writes for server in servers)):
         raise DeclarationRefused(f"{successor.key} is not writable; `primacy switchover` or `failover` promotes it")
     others = [server for server in servers if server.server_uuid != successor.server_uuid]
     if (source := _source_among(successor, others)) is not None and not successor.co_primary:
@@ -124,8 +127,10 @@ def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor
         extra = None if reading is None else extra_of(reading, successor)
         if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED)):
             abandoned[member.endpoint] = str(extra or "")
-    effect = f"{successor.key} replaces {record.endpoint} as the primary"
-    return Declaration((effect,), primary=successor, abandoned=abandoned)
+    effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
+    if not successor.writable:
+        effects.append(f"it stays read-only until `primacy read-only {successor.key} off`")
+    return Declaration(tuple(effects), primary=successor, abandoned=abandoned)
 
 
 def split(record: PublishedPrimary, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:

@@ -47,6 +47,7 @@ _CODES: Final = {
 }
 _CODES_OF_WAITS: Final = {
     Row.TWO_WRITERS: "SeveralPrimaries",
+    Row.FAILED: _CODES[RecoveryKind.DEAD_PRIMARY],
     Row.LOST_DATA: _CODES[RecoveryKind.RESTARTED_PRIMARY],
     Row.REBUILD: _CODES[RecoveryKind.REBUILD],
 }
@@ -360,6 +361,22 @@ class Members:
         replicas = self.state.snapshot.direct_replicas(primary.key)
         return not any(replica.reading.last_check_valid and replica.key != successor.key for replica in replicas)
 
+    def heirs(self, primary: Server) -> list[Server]:
+        """Return the members that only an operator can promote, if no replica responds that a failover could use."""
+        responding = self.responding()
+        # A requested failover can also use the replicas of a dead replica.
+        sources = {primary.key, *(server.key for server in self.with_role(Role.REPLICA) if server.is_silent)}
+        if any(server.reading is not None and not sources.isdisjoint(server.reading.sources) for server in responding):
+            return []
+        if any(server.is_outdated for server in self._servers.values() if server is not primary):
+            return []
+        return [
+            server
+            for server in responding
+            if server.role is not Role.COPYING and server.is_read_only
+            if server.reading is not None and server.reading.group is None
+        ]
+
     def lost_in_restart(self, primary: Server) -> str:
         """Return which transactions a restarted primary has lost and a member still has; empty if none are known."""
         reading = primary.reading
@@ -399,6 +416,8 @@ class Members:
         others = [server.reading for server in self.responding() if server.reading is not None]
         if not self.are_read_since_restart(primary) or self.silent_holders(primary):
             return False
+        if reading.rewind is not None and any(server.is_outdated for server in self._servers.values()):
+            return False
         behind = abandoned(self.state.situation(primary.key), reading)
         is_in_doubt = any(other.key in behind and not _receives(other, primary.key) for other in others)
         return not is_in_doubt and not self.lost_in_restart(primary)
@@ -410,10 +429,16 @@ class Members:
         return reading is not None and had is not None and bool(without(had, executed(reading)))
 
     def silent_holders(self, primary: Server) -> list[Server]:
-        """Return the replicas that do not respond, if the primary has lost recorded transactions in a restart."""
-        if not primary.has_restarted or not self.lacks_position(primary):
+        """Return the replicas that do not respond, if the primary has lost transactions in a restart.
+
+        These are recorded ones, or later ones while no replica at all can be compared with it.
+        """
+        if primary.reading is None or not primary.has_restarted:
             return []
-        return [server for server in self.with_role(Role.REPLICA, Role.LEFT) if server.is_silent]
+        replicas = self.with_role(Role.REPLICA, Role.LEFT)
+        silent = [server for server in replicas if server.is_silent]
+        is_uncompared = primary.reading.rewind is not None and len(silent) == len(replicas)
+        return silent if is_uncompared or self.lacks_position(primary) else []
 
     def is_current(self, finding: Finding) -> bool:
         """Return whether the readings behind a finding count."""

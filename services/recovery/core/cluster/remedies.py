@@ -12,6 +12,8 @@ from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.mysql.gtid import GtidSet
+from services.shared.registry.policy import LossRule, Policy
+from services.shared.topology.key import InstanceKey
 
 
 def of_two_writers(members: Members, primary: Server, rival: Server) -> tuple[str, str]:
@@ -41,10 +43,34 @@ def _amount(transactions: GtidSet | None) -> str:
     return f"{count} {'transaction' if count == '1' else 'transactions'}"
 
 
+def _most_complete(servers: Sequence[Server]) -> list[Server]:
+    """Return servers in the order of how much they lack of each other; unknown counts as more than any number."""
+
+    def lacking(server: Server) -> tuple[int, int, bool]:
+        surpluses = [other.surplus(server) for other in servers if other is not server]
+        return surpluses.count(None), sum(map(_count, surpluses)), bool(server.reading and server.reading.sources)
+
+    return sorted(servers, key=lacking)
+
+
+def of_missing_replica(primary: Server, heirs: Sequence[Server]) -> tuple[str, str]:
+    heir = _most_complete(heirs)[0]
+    reset = f"`primacy replication reset {heir.key}`, then " if heir.reading and heir.reading.sources else ""
+    return (
+        f"{primary.key} has failed, and none of its replicas responds",
+        f"start it with its data at this address, or one of its replicas; if they are permanently gone: {reset}"
+        f"`primacy adopt {heir.key} --accept-loss` gives up what {heir.key} lacks, and"
+        f" `primacy read-only {heir.key} off` opens it",
+    )
+
+
 def of_doubtful_claims(primary: Server, claimed: Sequence[Server]) -> tuple[str, str]:
     names, first = " and ".join(str(server.key) for server in claimed), claimed[0].key
     if len(claimed) > 1:
-        return f"{names} may have been promoted", f"choose one with `primacy adopt {first}`; the others are fenced"
+        keys = [server.key for server in _most_complete([server for server in claimed if not server.is_silent])]
+        adopt = (f"`primacy adopt {key} --accept-loss` keeps it, and gives up what it lacks" for key in keys)
+        remedy = "; or ".join((*adopt, *map(_split, keys))) or "start them"
+        return f"{names} may have been promoted", remedy
     without_it = f"`primacy failover {primary.key}` promotes another replica"
     if primary.reading is not None:
         without_it = f"if it is permanently gone: `primacy forget {first}`"
@@ -80,21 +106,43 @@ def _rebuild(server: Server) -> str:
     return f"`primacy rebuild {server.key}` exports what the primary lacks, and replaces its data"
 
 
-def of_refusal(action: Action, plan: Plan) -> Closed:
+def _split(server: InstanceKey) -> str:
+    return f"`primacy split {server} --name NEW` keeps it as a cluster of its own"
+
+
+def _of_loss(policy: Policy, action: Action) -> str:
+    """Return how an operator accepts the loss for which a failover is refused."""
+    start, is_strict = f"start {action.server} with its data", policy.durability and policy.durability.is_strict
+    if action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
+        accept = f"failover {action.server}"
+    elif is_strict or policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
+        option = "--durability async" if is_strict else "--loss availability-first"
+        accept = f"policy set {action.finding.cluster_id} {option} --reason WHY"
+    else:
+        start = f"start {action.server} or its silent replicas"
+        accept = f"{'recover' if action.is_reported else 'failover'} {action.server}"
+    return f"{start}; or `primacy {accept}` gives up what no replica has"
+
+
+def _of_other_writer(members: Members, action: Action) -> str:
+    for server in members.state.snapshot.members(members.state.cluster_id):
+        if server.takes_writes and server.key != action.server and server.group is None:
+            return f"`primacy read-only {server.key} on` gives up what only that server has; or {_split(server.key)}"
+    return "decide which server is the primary, and make the others read-only"
+
+
+def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
     reason = plan.refusal_reason
-    if action.row is Row.ADOPT:
+    if action.row is Row.ADOPT and action.target is not None:
         remedy = (
             f"`primacy adopt {action.target} --accept-loss` keeps it, and gives up what it lacks; or"
-            f" `primacy read-only {action.target} on` gives up what only it has; or"
-            f" `primacy split {action.target} --name NEW` keeps it as a cluster of its own"
+            f" `primacy read-only {action.target} on` gives up what only it has; or {_split(action.target)}"
         )
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
-    if not action.is_reported and any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
-        accept = f"primacy policy set {action.finding.cluster_id} --loss availability-first --reason WHY"
-        accept = f"primacy failover {action.server}" if action.row is Row.FAILED else accept
-        remedy = f"start {action.server} with its data; or `{accept}` gives up what no replica has"
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, f"{action.finding.description}; {reason}", remedy)
+    if any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
+        reason = reason if action.is_reported else f"{action.finding.description}; {reason}"
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.state.policy, action))
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
     if plan.refusal is PlanRefusal.NOT_ENABLED:
@@ -102,8 +150,7 @@ def of_refusal(action: Action, plan: Plan) -> Closed:
     if action.kind is not None and action.kind.attaches:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, "remove the cause; it then returns automatically")
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
-        remedy = "decide which server is the primary, and make the others read-only"
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, remedy)
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(members, action))
     remedy = f"repair or add a replica, or change the policy; `primacy plan {action.server}` shows each replica"
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
 

@@ -545,7 +545,8 @@ def why_no_primary(situation: Situation, besides: InstanceKey | None = None) -> 
     if situation.failed not in situation.snapshot.instances and situation.direct_replicas:
         members.append(situation.primary)  # Known only as the source of its replicas.
     cluster = situation.snapshot.clusters.get(situation.cluster_id)
-    published = cluster is not None and cluster.epoch > 0 and cluster.primary == situation.failed
+    # Discovery names no primary if another server has its address.
+    published = cluster is not None and cluster.epoch > 0 and cluster.primary in (None, situation.failed)
     if published:
         members = [member for member in members if member.key == situation.failed or not _stands_apart(member)]
     primaries = sorted(member.key for member in members if not member.channels_in_use or _in_pair(member, situation))

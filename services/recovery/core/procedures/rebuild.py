@@ -38,7 +38,8 @@ def rebuild(run: Run) -> Procedure[None]:
         yield from fence(run)
         yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
         if errant := _errant(run):
-            raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks")
+            clients = f"if privileged clients write to {server}, stop them first"
+            raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks; {clients}")
         yield from attach(run)
     except Abort as abort:
         if run.recovery.begun_copy is None:
@@ -95,9 +96,11 @@ def plan_rebuild(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
     donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))
     if (donor := next(donors, None)) is None:
+        by_hook = f"`primacy policy set {primary.cluster_id} --rebuild-by-hook --reason WHY` copies it with the hook"
+        by_hook = by_hook if situation.rebuild_hook else "use a `rebuild` hook"
         reason = (
             f"no healthy server has a version from which {server.key} ({server.version}) can be cloned: run that"
-            f" version on another replica, or {primary.version} on {server.key}, or use a `rebuild` hook"
+            f" version on another replica, or {primary.version} on {server.key}, or {by_hook}"
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
