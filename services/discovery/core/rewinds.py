@@ -15,6 +15,7 @@ from typing import Final
 
 from services.discovery.core.replica_reports import Rows
 from services.shared.mysql.dialect import literal
+from services.shared.mysql.extra_transactions import applied_position
 from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Rewind
@@ -74,7 +75,7 @@ def _next_file(file: str) -> str:
 def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
     """Return the transactions that a server had before the file of `select_log_head`; None = unknown."""
     state = instance.mariadb_gtid_state
-    unlogged = instance.purged_gtid_set if state is None else state.replica_position
+    unlogged = instance.purged_gtid_set if state is None else applied_position(instance)
     for event in log_head:
         if event["Event_type"] in ("Previous_gtids", "Gtid_list"):
             return ",".join(filter(None, (str(event["Info"] or "").strip("[]"), unlogged)))
@@ -92,11 +93,13 @@ def rewind_of(
     """Return `Instance.rewind` for a new reading; `primary`: the server was the primary of its cluster until now."""
     if old.server_uuid != new.server_uuid or new.group is not None:
         return None
+    replicas = list(replicas)
+    is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     try:
         rewind = old.rewind or (_detect(old, new, replicas, now) if primary else None)
         if rewind is None or rewind.reused:
             return rewind
-        if new.replicating and not old.co_primary:
+        if new.replicating and not is_in_circle:
             return None  # It receives the original transactions from its successor.
         if new.read_only and not primary and has_restarted(old, new) and old.read_only:
             return rewind if difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) else None  # It was rebuilt.

@@ -42,6 +42,20 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     return ",".join(pieces)
 
 
+def applied_position(server: Instance) -> str:
+    """Return the replica position of a MariaDB server, without the GTIDs that it may have merely skipped.
+
+    Its applier counts transactions with its own server ID, but does not execute them. A server with an empty log has
+    such a position from its copy.
+    """
+    state = server.mariadb_gtid_state
+    if state is None:
+        return ""
+    may_have_skipped = server.channels and state.binlog_state
+    gtids = state.replica_position.split(",")
+    return ",".join(gtid for gtid in gtids if not (may_have_skipped and f"-{server.server_id}-" in gtid))
+
+
 def why_cannot_catch_up(server: Instance, primary: Instance) -> str:
     """Return why replication from a primary cannot give a server what it lacks, so that it needs a copy; else empty."""
     if own := lost_own(server, primary):
@@ -61,7 +75,11 @@ def lost_own(server: Instance, primary: Instance) -> str:
     if isinstance(has, MysqlGtidSet) and isinstance(upstream, MysqlGtidSet):
         return str(upstream.only_uuids([server.server_uuid]) - has)
     position = newest_by_server(server.executed_gtid_set) if server.mariadb_gtid_state else {}
-    reached = {domain: last for (domain, _), last in position.items()}
+    logged = newest_by_server(server.mariadb_gtid_state.binlog_state) if server.mariadb_gtid_state else {}
+    reached = {  # Its position also counts those of its own that it has skipped.
+        domain: logged.get((domain, writer), last) if writer == server.server_id else last
+        for (domain, writer), last in position.items()
+    }
     return ",".join(
         f"{domain}-{writer}-{reached.get(domain, 0) + 1}-{last}"
         for (domain, writer), last in _newest_known(primary).items()

@@ -32,5 +32,5 @@ def in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:
             )
             run.record(replace(failed, remaining_statements=(*failed.remaining_statements, *rest)))
             refusal = result.refusal if isinstance(result, GuardResult) else None
-            raise Abort(f"{step.kind.value} at {step.instance}: {result.error}", refusal)
+            raise Abort(f"{step.kind.value} at {step.instance}: {result.error or result.outcome}", refusal)
     run.end(RecoveryState.SUCCEEDED)

@@ -12,7 +12,7 @@ from services.recovery.core import sequences
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
-from services.recovery.core.operations import SetReadOnly
+from services.recovery.core.operations import Operations, SetReadOnly, SetSemiSync
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refused
@@ -66,9 +66,17 @@ def plan_writable(situation: Situation) -> Plan:
     operations = (*before_writes(situation, primary), SetReadOnly(False))
     steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     if sources and partner is None:
-        steps.insert(0, step_on(primary, StepKind.DETACH, sequences.remove_channels(primary)))
+        steps.insert(0, step_on(primary, StepKind.DETACH, _removal_of_channels(primary)))
     steps += upstream_steps(primary, situation.policy.upstreams, is_primary=True, starts=restarted)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
+
+
+def _removal_of_channels(primary: Instance) -> Operations:
+    """Return the operations that remove a restored channel. Its applier cannot stop while it waits for a replica."""
+    removal = sequences.remove_channels(primary)
+    if primary.read_only and primary.semi_sync.source_enabled:
+        return SetSemiSync(source=False), *removal, SetSemiSync(source=True)
+    return removal
 
 
 def _loss(primary: Instance) -> Loss:

@@ -34,7 +34,7 @@ from services.recovery.core.positions import (
 )
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation, instance_of, read_from
-from services.shared.mysql.extra_transactions import newest_by_server
+from services.shared.mysql.extra_transactions import applied_position, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -160,9 +160,13 @@ def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, c
     state = target.mariadb_gtid_state
     logged = f"{state.binlog_state},{state.replica_position}" if state else ""
     has = newest_by_server(f"{logged},{target.executed_gtid_set}")
+    replicated_up_to = state.replica_position if state else ""
+    if state and target.key == primary.key and target.sources:  # A restored channel may have skipped what it has lost.
+        replicated_up_to = applied_position(target)
+        has = newest_by_server(f"{state.binlog_state},{replicated_up_to}")
     # A server that was made from a backup knows only the newest writer of a domain. Its own writes prove nothing.
     copied = {origin: number for origin, number in has.items() if origin[1] != target.server_id}
-    copied |= newest_by_server(state.replica_position if state else "")
+    copied |= newest_by_server(replicated_up_to)
     relayed = ",".join(channel.received_gtid_set for channel in holder.channels)
     replicated = holder.key == primary.key or holder.sources == (primary.key,)
     errant_writers = {member.server_id for member in cluster}
