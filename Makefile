@@ -143,7 +143,7 @@ test-versions: setup lab stores ## Run the tests on real servers on each version
 	  env $$choice TMPDIR=$(SCRATCH) $(PYTEST) -m $$flavor $(TESTS) || failed="$$failed $$version"; \
 	done; test -z "$$failed" || { echo "failed on:$$failed" >&2; exit 1; }
 
-test-compose: setup ## Take the Compose environment through a failover, a rejoin, down and up; needs Docker [COMPOSE="docker compose"]
+test-compose: setup ## Run the steps of the staging tutorial: failovers, a switchover, down and up; needs Docker [COMPOSE="docker compose"]
 	@$(PYTHON) -m tests.staging $(COMPOSE)
 
 playground: setup default-lab ## Run servers, three nodes, an application and the web console until Ctrl-C; break what you like
@@ -223,7 +223,7 @@ test-install: setup default-lab $(NFPM) ## Follow the installation page on three
 	@$(PYTHON) -m deploy.packages build/test-install --nfpm $(NFPM) --formats deb --releases 1 2 --compression none
 	@$(PYTHON) -m tests.install build/test-install/*.deb
 
-test-helm: setup ## Install the Helm chart against a real Kubernetes control plane, without a kubelet; as root
+test-helm: setup default-lab ## Run the Helm chart under kubelets through a rolling update and a failover; as root, needs Docker [PYTHON_IMAGE=name]
 	@$(PYTHON) -m tests.install.helm
 
 release-stores: setup default-lab ## Keep the stores of this version as test data for later versions; `make release` does that

@@ -42,6 +42,7 @@ services:
   mysql1:
     <<: *mysqld
     hostname: mysql1
+    ports: ["127.0.0.1:${PRIMACY_PORT_PREFIX:-140}81:3306"]
     command: >-
       mysqld --server-id=1 --report-host=mysql1 --report-port=3306 --read-only=ON --skip-name-resolve --log-bin=binlog
       --gtid-mode=ON --enforce-gtid-consistency=ON --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4
@@ -52,6 +53,7 @@ services:
   mysql2:
     <<: *mysqld
     hostname: mysql2
+    ports: ["127.0.0.1:${PRIMACY_PORT_PREFIX:-140}82:3306"]
     command: >-
       mysqld --server-id=2 --report-host=mysql2 --report-port=3306 --read-only=ON --skip-name-resolve --log-bin=binlog
       --gtid-mode=ON --enforce-gtid-consistency=ON --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4
@@ -63,6 +65,7 @@ services:
   mysql3:
     <<: *mysqld
     hostname: mysql3
+    ports: ["127.0.0.1:${PRIMACY_PORT_PREFIX:-140}83:3306"]
     command: >-
       mysqld --server-id=3 --report-host=mysql3 --report-port=3306 --read-only=ON --skip-name-resolve --log-bin=binlog
       --gtid-mode=ON --enforce-gtid-consistency=ON --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4

@@ -1,27 +1,33 @@
-"""`python -m tests.staging docker compose`: run the Compose environment as docs/tutorials/staging.md describes it.
+"""`python -m tests.staging docker compose`: run the steps of docs/tutorials/staging.md, in order.
 
-An application on the host writes and reads through HAProxy after the first start, a failover, a rejoin, and `down` and
-`up`. The project has a name and ports of its own, and is removed with its volumes at the end.
+After each, an application on the host writes and reads through HAProxy, and writes with the page's Python client. The
+project has a name and ports of its own, and is removed with its volumes at the end.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import functools
 import json
 import os
+import re
+import shlex
 import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import pymysql
+from sqlalchemy import Engine, exc
 
+from tests.install.page import REPOSITORY, commands_of
 from tests.support.eventually import eventually
 
-_ROOT: Final = Path(__file__).parents[1]
+_PAGE: Final = "tutorials/staging.md"
 _WRITE_PORT: Final = 23306
 _READ_PORT: Final = 23307
 _PORT_PREFIX: Final = 240
@@ -31,6 +37,7 @@ _ENVIRONMENT: Final = {
     "PRIMACY_WRITE_PORT": str(_WRITE_PORT),
     "PRIMACY_READ_PORT": str(_READ_PORT),
     "PRIMACY_PORT_PREFIX": str(_PORT_PREFIX),
+    "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
 }
 _WITHIN_S: Final = 300.0
 _PAUSE_S: Final = 2.0
@@ -44,13 +51,39 @@ class Staging:
         self._acknowledged: set[int] = set()
         self._start_s = time.monotonic()
 
-    def compose(self, *arguments: str) -> str:
-        """Return the standard output of a Compose command; raise `AssertionError` if it fails."""
-        command = (*self._compose, *arguments)
-        environment = {**os.environ, **_ENVIRONMENT}
-        result = subprocess.run(command, cwd=_ROOT, env=environment, capture_output=True, text=True, check=False)
-        assert result.returncode == 0, f"{' '.join(command)}:\n{result.stdout}{result.stderr}"
+    def run(self, script: str) -> str:
+        """Return the standard output of a command as the page has it; raise `AssertionError` if it fails."""
+        result = subprocess.run(
+            ["bash", "-c", _with_own_ports(script).replace("docker compose", shlex.join(self._compose))],
+            cwd=REPOSITORY,
+            env={**os.environ, **_ENVIRONMENT},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert result.returncode == 0, f"{script}:\n{result.stdout}{result.stderr}"
         return result.stdout
+
+    def compose(self, *arguments: str) -> str:
+        return self.run(f"docker compose {shlex.join(arguments)}")
+
+    async def follow(self, step: int) -> None:
+        """Run the commands of a step of the page. Only a check may be repeated."""
+
+        async def check(script: str) -> list[str]:
+            await asyncio.sleep(_PAUSE_S)  # Each attempt starts two programs.
+            return [self.run(script)]
+
+        (heading,) = re.findall(rf"^## ({step}\. .+)", _page_text(), re.MULTILINE)
+        for command in commands_of(_PAGE, heading):
+            self.report(f"$ {command.text}")
+            if command.only_checks:
+                (output,) = await eventually(functools.partial(check, command.text), within=_WITHIN_S)
+            else:
+                output = self.run(command.text)
+            if "primacy " in command.text:
+                print(output, end="", flush=True)
 
     def primacy(self, *arguments: str) -> str:
         return self.compose("exec", "-T", "cli", "primacy", *arguments)
@@ -69,9 +102,23 @@ class Staging:
 
         return await eventually(insert, within=_WITHIN_S, retry_on=pymysql.MySQLError)
 
-    async def check_routes(self, running: frozenset[str]) -> str:
+    async def write_with(self, engine: Engine) -> str:
+        """Do the same with a client that follows the primary."""
+
+        def insert() -> str:
+            with engine.begin() as connection:
+                row_id = connection.exec_driver_sql("INSERT INTO writes () VALUES ()").lastrowid
+                server = connection.exec_driver_sql("SELECT @@report_host").scalar_one()
+            self._acknowledged.add(row_id)
+            return str(server)
+
+        return await eventually(insert, within=_WITHIN_S, retry_on=exc.OperationalError)
+
+    async def check_routes(self, engine: Engine, running: frozenset[str] = _SERVERS) -> str:
         """Return the primary once the read port leads to all other running servers, and they have every write."""
         primary = await self.write()
+        assert primary in running
+        assert await self.write_with(engine) == primary
         replicas: set[str] = set()
 
         def read() -> bool:
@@ -113,34 +160,50 @@ def _console_page() -> bytes:
         return bytes(response.read())
 
 
+def _page_text() -> str:
+    return (REPOSITORY / "docs" / _PAGE).read_text(encoding="utf-8")
+
+
+def _with_own_ports(text: str) -> str:
+    return re.sub(r"\b140(?=\d\d\b)", str(_PORT_PREFIX), text)
+
+
+@contextlib.contextmanager
+def _client_of_page() -> Iterator[Engine]:
+    """Run the Python code of the page, and yield its engine."""
+    names: dict[str, Any] = {}
+    exec(_with_own_ports(_page_text().partition("```python\n")[2].partition("```")[0]), names)
+    with names["follower"]:
+        yield names["engine"]
+    names["engine"].dispose()
+
+
 async def _check(staging: Staging) -> None:
-    staging.report("up")
-    staging.compose("up", "--build", "--wait")
+    await staging.follow(1)
     assert staging.compose("exec", "-T", "node1-recovery", "id", "-u").strip() != "0"
     assert b"<html" in _console_page()
-    first = await staging.check_routes(_SERVERS)
     await staging.check_health()
     preflight = staging.primacy("preflight", "staging")
     staging.report(preflight.strip())
     assert "0 that would break a failover, 0 that would delay it" in preflight
 
-    staging.report(f"kill {first}")
-    staging.compose("kill", first)
-    second = await staging.check_routes(_SERVERS - {first})
-    assert second != first
-
-    staging.report(f"start {first}")
-    staging.compose("start", first)
-    assert await staging.check_routes(_SERVERS) == second
-    await staging.check_health()
-
-    staging.report("down")
-    staging.compose("down")
-    staging.report("up")
-    staging.compose("up", "--wait")
-    await staging.check_routes(_SERVERS)
+    with _client_of_page() as engine:
+        assert await staging.check_routes(engine) == "mysql1"
+        await staging.follow(3)
+        successor = await staging.check_routes(engine, _SERVERS - {"mysql1"})
+        await staging.follow(4)
+        assert await staging.check_routes(engine) == successor
+        await staging.follow(5)
+        assert await staging.check_routes(engine) == "mysql1"
+        await staging.follow(6)
+        successor = await staging.check_routes(engine, _SERVERS - {"mysql1"})
+        await staging.follow(7)
+        assert await staging.check_routes(engine) == successor
+        await staging.follow(8)
+        await staging.check_routes(engine)
     await staging.check_health()
     print(staging.primacy("recoveries"), end="")
+    await staging.follow(9)
 
 
 def main(compose: Sequence[str]) -> None:

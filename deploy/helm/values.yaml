@@ -13,6 +13,9 @@ memberIds: {}
 # Required: a Secret with ca.pem, POD.pem and POD.key for each pod, and the files that `config` names.
 secretName: ""
 
+# The MySQL servers, as HOST:PORT.
+seeds: []
+
 # primacy.toml. The chart adds the names, addresses and certificates of the nodes.
 config: |
   [mysql]
@@ -36,3 +39,18 @@ storage:
 # Of each of a pod's five containers. Set no limit for CPU: a throttled leader loses its lease.
 resources:
   requests: {cpu: 100m, memory: 128Mi}
+
+# HAProxy, behind Services that follow the primary and the replicas of each cluster.
+router:
+  # Names of clusters; empty = no routers. The Secret must have router.pem and router.key.
+  # Append new names: the place in this list sets the ports of a cluster in the pods.
+  clusters: []
+  replicas: 2
+  # HAProxy 2.6 or later, with Lua.
+  image: haproxy:3.0
+  # Highest lag of a replica to read from.
+  maxLag: 10s
+  # Of each pod, for all clusters together.
+  maxConnections: 5000
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}

@@ -13,6 +13,8 @@ from services.shared.runtime.clock import monotonic_s
 
 PATH: Final = "/routers"
 _HEADER: Final = "primacy-router"
+_ID_HEADER: Final = "primacy-router-id"
+"""Identifies a router whose address changes, such as a pod. Host names alone are not unique."""
 _GRACE_S: Final = 10.0
 """Longer than a restart of HAProxy, and than its search for a silent stream."""
 _FORGOTTEN_S: Final = 3600.0
@@ -31,7 +33,7 @@ class _Router:
 
 
 class Routers:
-    """The routers by name and address. A request without a name is not one of a router."""
+    """The routers by id, or else by name and address. A request without a name is not one of a router."""
 
     def __init__(self, now_s: Callable[[], float] = monotonic_s) -> None:
         self._now_s = now_s
@@ -65,8 +67,11 @@ class Routers:
 
     def _of(self, request: Request, client: str) -> _Router:
         new = _Router(self._now_s(), self._now_s())
-        host_name = re.sub(r"[^\w.-]", "_", request.headers.get(_HEADER, "")[:64], flags=re.ASCII)
-        name = f"{host_name}@{client.rpartition(':')[0]}"
+        host_name, router_id = (
+            re.sub(r"[^\w.-]", "_", request.headers.get(header, "")[:64], flags=re.ASCII)
+            for header in (_HEADER, _ID_HEADER)
+        )
+        name = router_id or f"{host_name}@{client.rpartition(':')[0]}"
         if not host_name or len(self._routers) >= _MOST_ROUTERS:
             return self._routers.get(name, new)
         return self._routers.setdefault(name, new)

@@ -131,7 +131,7 @@ def test_the_staging_topology_only_adds_to_services_there_are() -> None:
 
 
 def test_haproxy_has_the_configuration_that_the_command_prints() -> None:
-    gateways = Gateways(tuple(f"{node}:14056 resolvers containers" for node in NODES), 14059)
+    gateways = Gateways(tuple(f"{node}:14056" for node in NODES), 14059, follows_dns=True)
     printed = configuration(
         gateways, [RoutedCluster("staging", ())], "0.0.0.0:3306", "10s", Path("/tmp/primacy.routes")
     )

@@ -23,22 +23,15 @@ from typing import Any, Final
 
 from tests.install.machine import Machine
 from tests.install.page import Command, commands_of
-from tests.support.agent import Agent
-from tests.support.certificates import Authority
+from tests.install.servers import start_servers
 from tests.support.eventually import eventually
-from tests.support.lab import parse_topology
 from tests.support.lab.directory import RunDirectory, sweep
-from tests.support.lab.distribution import find_distribution
 from tests.support.lab.errors import LabError
-from tests.support.lab.template import find_template
-from tests.support.sites import Layout, OptionFile, Server, require_privileges
+from tests.support.sites import Server, require_privileges
 from tests.support.sites.application import Application, Ledger
-from tests.support.sites.disk import Disk
 from tests.support.sites.network import Network, address
-from tests.support.sites.programs import run
 
 _NODES: Final = {"db-a": "dc1", "db-b": "dc2", "db-c": "dc3"}
-_LAYOUT: Final = Layout("install", "mysql1@dc1 -> mysql2@dc2 mysql3@dc3", option_file=OptionFile.ALL_READ_ONLY)
 _MOST_COMMANDS: Final = 3
 _MOST_LINES: Final = 10
 _WITHIN_S: Final = 300.0
@@ -136,7 +129,7 @@ class Installation:
 
 async def _install(installation: Installation, package: Path) -> dict[str, object]:
     """Follow the installation page; return what it cost."""
-    commands = commands_of("install.md")
+    commands = commands_of("how-to/install.md")
     installation.provide(package)
     start_s = time.monotonic()
     await installation.follow(commands)
@@ -199,7 +192,7 @@ async def _upgrade(installation: Installation, package: Path) -> None:
     machines = installation.machines.values()
     old_pids = [set((await machine.run(_SERVICE_PIDS)).split()) for machine in machines]
     installation.provide(package)
-    await installation.follow(commands_of("upgrade.md"))
+    await installation.follow(commands_of("how-to/upgrade.md"))
     for machine, pids in zip(machines, old_pids, strict=True):
         new_pids = set((await machine.run(_SERVICE_PIDS)).split())
         assert len(new_pids - pids) == 5, f"not all services of {machine} were restarted"
@@ -213,7 +206,7 @@ async def _switch_over_with_hook(installation: Installation) -> None:
         await machine.run("chmod 755 /usr/local/bin/hook; install -d -m 777 /srv/open")
         with (machine.root / "etc/primacy/primacy.toml").open("a") as file:
             file.write(_HOOK_SETTING)
-    await installation.follow(commands_of("packages.md"))
+    await installation.follow(commands_of("how-to/packages.md"))
     await installation.healthy(installation.machines["db-c"])
     await installation.enter(installation.machines["db-c"], "primacy switchover shop --choose")
     await installation.require_all_writes()
@@ -252,36 +245,9 @@ async def _empty_systems() -> AsyncIterator[Installation]:
         cleanup.callback(directory.remove)
         network = cleanup.enter_context(contextlib.closing(Network()))
         applications = cleanup.enter_context(contextlib.ExitStack())  # Closed after the servers have ended.
-        distribution = find_distribution(_LAYOUT.flavor)
-        template = find_template(distribution)
-        credentials = template.credentials
-        certificates = directory.path / "certificates"
-        Authority(certificates).issue("mysql")
-
+        servers, credentials = await start_servers(network, directory.path, cleanup)
         # Only the nodes resolve the names of the servers. These report their addresses, so each has two endpoints.
-        specs = parse_topology(_LAYOUT.topology)
-        addresses = {spec.name: address(spec.data_center, 11) for spec in specs}
-
-        servers: list[Server] = []
-        for server_id, spec in enumerate(specs, start=1):
-            host = network.add_host(addresses[spec.name])
-            disk = cleanup.enter_context(contextlib.closing(Disk(directory.path / spec.name / "disk")))
-            run("cp", "--archive", template.data, disk.path / "data")
-            server = Server(
-                spec,
-                _LAYOUT,
-                distribution,
-                server_id,
-                host,
-                disk,
-                credentials.root,
-                certificates,
-                Agent(directory.path / spec.name / "agent", {}),
-            )
-            cleanup.push_async_callback(server.kill)
-            await server.start()
-            await (server.replicate_from(servers[0], credentials.replication) if servers else server.promote())
-            servers.append(server)
+        addresses = {server.spec.name: server.host.address for server in servers}
         await servers[0].sql(f"DROP USER {credentials.reader.user}, {credentials.management.user}")
 
         ledger = Ledger()

@@ -1,275 +1,257 @@
-"""`python -m tests.install.helm`: docs/how-to/kubernetes.md against a real control plane. Needs root.
+"""`python -m tests.install.helm`: follow docs/how-to/kubernetes.md on three hosts with kubelets. Needs root and Docker.
 
-There is no kubelet, so no pod runs. In its place, the test starts the commands of the containers as processes of this
-environment, each pod in a network namespace, with the variables and files that the API server has for it.
+The MySQL servers are outside the cluster. An application writes through the Service of the primary all the time.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
-import http.client
 import json
 import os
-import secrets
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-
+from tests.install.kubernetes import PAUSE_IMAGE, WITHIN_S, ZONE, Cluster
 from tests.install.page import REPOSITORY, commands_of
+from tests.install.servers import start_servers
 from tests.support.eventually import eventually
-from tests.support.lab import conda
-from tests.support.lab.cache import cache_directory, made_once
+from tests.support.lab import Account
 from tests.support.lab.directory import RunDirectory
-from tests.support.lab.errors import LabError
-from tests.support.lab.ports import lease_port
-from tests.support.lab.process import ServerProcess
-from tests.support.lab.stores import KINDS, StoreServer
-from tests.support.lab.tls import unverified
-from tests.support.sites import require_privileges
+from tests.support.lab.errors import LabError, MissingPrerequisite
+from tests.support.sites import SITES, SQL_ERRORS, Server, require_privileges
+from tests.support.sites.application import Application, Ledger
 from tests.support.sites.network import Host, Network
+from tests.support.sites.server import connect
 
-_PROGRAMS: Final = ("kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-helm=4")
-_ZONE: Final = "topology.kubernetes.io/zone"
-_HOSTS: Final = {"a1": ("a", 64), "a2": ("a", 64), "a3": ("a", 64), "b1": ("b", 1), "c1": ("c", 1)}
+_PAGE: Final = "how-to/kubernetes.md"
+_IMAGE: Final = "registry.example.org/primacy:0.1.0"
+_ROUTER_IMAGE: Final = "registry.example.org/haproxy:debian"
+_UNEVEN_HOSTS: Final = {"a1": ("a", 64), "a2": ("a", 64), "a3": ("a", 64), "b1": ("b", 1), "c1": ("c", 1)}
 """Name -> zone and GiB of memory. The scheduler prefers large hosts, and those are all in one zone."""
-_WITHIN_S: Final = 180.0
-
-# As a container runtime would: the pod's own /etc/hosts and volumes, and the image's working directory.
-_CONTAINER: Final = """
-mount -t overlay overlay -o "lowerdir=$0/etc:/etc" /etc
-mount --bind "$0/lib" /var/lib
-cd /var/lib/primacy
-exec "$@"
+_PRIMACY: Final = "kubectl exec primacy-0 -- primacy"
+_DIAGNOSIS: Final = """
+kubectl get pods,pvc --output wide; kubectl get events --field-selector type=Warning
+for pod in $(kubectl get pods --output name); do kubectl logs $pod --all-containers --prefix --tail 15 || true; done
 """
 
 
-class Cluster:
-    """A control plane on loopback, and a workstation with kubectl, helm and primacy."""
+class Release:
+    """The installed chart, the servers that it manages, and the writes of the application."""
 
-    def __init__(self, directory: Path, cleanup: contextlib.AsyncExitStack) -> None:
-        self.directory = directory
-        self._cleanup = cleanup
-        path = (*map(str, _install_programs()), str(Path(sys.executable).parent), os.environ["PATH"])
-        self._environment = {"PATH": ":".join(path), "HOME": str(directory), "KUBECONFIG": str(directory / "config")}
+    def __init__(self, cluster: Cluster, servers: Sequence[Server]) -> None:
+        self.cluster = cluster
+        self.servers = servers
+        self.ledger = Ledger()
+        self._start_s = time.monotonic()
 
-    async def start(self) -> None:
-        etcd = await self._cleanup.enter_async_context(StoreServer(KINDS[0], self.directory))
-        port, token = lease_port(), secrets.token_hex()
-        self._cleanup.callback(port.release)
-        (self.directory / "tokens").write_text(f"{token},admin,admin,system:masters\n")
-        (self.directory / "accounts.key").write_bytes(
-            ec.generate_private_key(ec.SECP256R1()).private_bytes(
-                serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
-            )
-        )
-        self.spawn(
-            *("kube-apiserver", f"--etcd-servers={etcd.address.replace('etcd:', 'http:')}", "--cert-dir=."),
-            *("--bind-address=127.0.0.1", f"--secure-port={port.port}", "--advertise-address=192.0.2.1"),
-            *("--token-auth-file=tokens", "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16"),
-            *("--service-account-issuer=test", "--service-account-key-file=accounts.key"),
-            *("--service-account-signing-key-file=accounts.key", "--disable-admission-plugins=TaintNodesByCondition"),
-        )
-        self.run(
-            f"kubectl config set-cluster test --server https://127.0.0.1:{port.port} --insecure-skip-tls-verify;"
-            f"kubectl config set-credentials admin --token {token};"
-            "kubectl config set-context test --cluster test --user admin --namespace db;"
-            "kubectl config use-context test"
-        )
-        await self.wait("kubectl get --raw /readyz")
-        options = ("--kubeconfig=config", "--leader-elect=false", "--secure-port=0")
-        controllers = "statefulset,disruption,serviceaccount,persistentvolume-binder"
-        self.spawn("kube-controller-manager", *options, f"--controllers={controllers}")
-        self.spawn("kube-scheduler", *options)
+    def report(self, text: str) -> None:
+        print(f"[{time.monotonic() - self._start_s:4.0f} s] {text}", flush=True)
 
-    def spawn(self, *command: str, variables: Mapping[str, str] | None = None) -> ServerProcess:
-        environment = (f"{name}={value}" for name, value in {**self._environment, **(variables or {})}.items())
-        process = ServerProcess(("env", "-i", *environment, *command), directory=self.directory)
-        self._cleanup.callback(process.wait, 60)
-        self._cleanup.callback(process.signal, signal.SIGKILL)
-        return process
+    async def follow(self, section: str) -> None:
+        """Run the commands of a section of the page. Only a check may be repeated."""
+        for command in commands_of(_PAGE, section):
+            self.report(f"$ {command.text}")
+            output = await (self.cluster.wait if command.only_checks else self.cluster.run)(command.text)
+            if " -- primacy " in command.text:
+                print(output, end="", flush=True)
 
-    def run(self, script: str, manifest: object = None) -> str:
-        """Return the output of shell commands that get `manifest` as JSON; raise `AssertionError` if one fails."""
-        result = subprocess.run(
-            ["bash", "-ec", script],
-            cwd=self.directory,
-            env=self._environment,
-            input=json.dumps(manifest),
-            capture_output=True,
-            text=True,
-            timeout=_WITHIN_S,
-            check=False,
-        )
-        assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
-        return result.stdout
+    async def healthy(self) -> None:
+        """Wait until all services of all nodes are serving, and a failover would succeed."""
+        await self.cluster.wait(f"{_PRIMACY} wait")
+        self.report((await self.cluster.wait(f"{_PRIMACY} status")).strip().splitlines()[0])
 
-    async def wait(self, script: str) -> None:
-        await eventually(
-            lambda: asyncio.to_thread(self.run, f"{script} || {{ sleep 1; exit 1; }}; echo"), within=_WITHIN_S
-        )
+    async def primary(self) -> Server:
+        """Return the server that acknowledges the next write, after checking that it has all earlier ones."""
+        now = time.time()
+        writes = await eventually(lambda: self.ledger.since(now), within=WITHIN_S, message="a write is acknowledged")
+        primary = next(server for server in self.servers if server.endpoint == writes[0].server)
+        acknowledged = {write.row for write in self.ledger.since(0)}
+        assert not (lost := acknowledged - await primary.rows()), f"{primary} lacks the rows {sorted(lost)}"
+        return primary
 
-    def get(self, name: str) -> Any:
-        return json.loads(self.run(f"kubectl get {name} --output json"))
+    async def pod_addresses(self, name: str) -> set[str]:
+        pods = await self.cluster.get(f"pods --selector app.kubernetes.io/name={name}")
+        return {pod["status"]["podIP"] for pod in pods["items"]}
 
-    def create(self, kind: str, name: str, labels: Mapping[str, str], **fields: object) -> None:
-        manifest = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "labels": labels}, **fields}
-        self.run("kubectl create --filename -", manifest)
+    async def service_address(self, name: str) -> str:
+        """Return the address that the name of a Service has in a pod."""
+        return (await self.cluster.wait(f"kubectl exec primacy-0 -- getent ahostsv4 {name}")).split()[0]
 
 
-def _install_programs() -> list[Path]:
-    roots = [cache_directory() / package.replace("=", "-") for package in _PROGRAMS]
-    for package, root in zip(_PROGRAMS, roots, strict=True):
-        with made_once(root) as scratch:
-            if scratch:
-                conda.install(package, scratch / "prefix")
-    return [root / "prefix/bin" for root in roots]
+def _build_images(archive: Path) -> None:
+    """Build the images of primacy, HAProxy and the sandbox of a pod, and save them in one file."""
+    if subprocess.run(["docker", "info"], capture_output=True, check=False).returncode != 0:
+        raise MissingPrerequisite("building the image needs a running Docker engine")
+    print("building the images", flush=True)
+    build = ("docker", "build", "--quiet", "--network=host", "--build-arg=PYTHON_IMAGE", "--tag")
+    subprocess.run([*build, _IMAGE, REPOSITORY], check=True)
+    subprocess.run(
+        [*build, _ROUTER_IMAGE, "-"], input=(REPOSITORY / "compose/haproxy.Dockerfile").read_bytes(), check=True
+    )
+    pause = f'FROM {_ROUTER_IMAGE}\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]\n'
+    subprocess.run(["docker", "build", "--quiet", "--tag", PAUSE_IMAGE, "-"], input=pause.encode(), check=True)
+    subprocess.run(["docker", "save", "--output", archive, _IMAGE, _ROUTER_IMAGE, PAUSE_IMAGE], check=True)
 
 
-def _prepare(cluster: Cluster) -> None:
-    """Create what the page assumes: hosts, volumes, the namespace, the chart and two passwords."""
-    cluster.create("Namespace", "db", {"pod-security.kubernetes.io/enforce": "restricted"})
-    for name, (zone, memory) in _HOSTS.items():
+async def _check_placement(release: Release) -> None:
+    """Let the scheduler place the pods on hosts that exist only as objects."""
+    cluster = release.cluster
+    await cluster.create("Namespace", {"name": "placement"})
+    for name, (zone, memory) in _UNEVEN_HOSTS.items():
         resources = {"cpu": str(memory), "memory": f"{memory}Gi", "pods": "10"}
-        cluster.create("Node", name, {"kubernetes.io/hostname": name, _ZONE: zone}, status={"allocatable": resources})
-        volume = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/unused"}}
-        cluster.create("PersistentVolume", name, {}, spec=volume)
-    cluster.run(f"ln -s '{REPOSITORY}/deploy' deploy; echo secret | tee password reader_password")
-
-
-def _start_containers(cluster: Cluster, pod: Any, hosts: Mapping[str, Host]) -> list[ServerProcess]:
-    """Start the processes of a pod on an empty volume."""
-    name = pod["metadata"]["name"]
-    root = cluster.directory / name
-    shutil.rmtree(root, ignore_errors=True)
-    for directory in ("etc/primacy", "lib/primacy"):
-        (root / directory).mkdir(parents=True)
-    domain = f"{pod['spec']['subdomain']}.{pod['metadata']['namespace']}.svc.cluster.local"
-    entries = (f"{host.address} {other}.{domain}\n" for other, host in hosts.items())
-    (root / "etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(entries))
-    for file, content in cluster.get("configmap/primacy")["data"].items():
-        (root / "etc/primacy" / file).write_text(content)
-    for file, content in cluster.get("secret/primacy")["data"].items():
-        (root / "etc/primacy" / file).write_bytes(base64.b64decode(content))
-    command = ("unshare", "--mount", "sh", "-ec", _CONTAINER, str(root))
-    with hosts[name].entered():
-        return [
-            cluster.spawn(*command, *container["command"], variables=_variables(container, name))
-            for container in pod["spec"]["containers"]
-        ]
-
-
-def _variables(container: Any, pod_name: str) -> dict[str, str]:
-    return {entry["name"]: entry.get("value", pod_name).replace("$(POD)", pod_name) for entry in container["env"]}
-
-
-def _exec_prefix(pod: Any, host: Host) -> str:
-    """Return the shell words that take the place of `kubectl exec POD --`."""
-    name = pod["metadata"]["name"]
-    variables = " ".join(map("=".join, _variables(pod["spec"]["containers"][-1], name).items()))
-    return f"nsenter --net={host.namespace} unshare --mount sh -ec '{_CONTAINER}' $PWD/{name} env {variables}"
-
-
-def _kill(processes: Iterable[ServerProcess]) -> None:
-    for process in processes:
-        process.signal(signal.SIGKILL)
-        process.wait(60)
-
-
-def _is_ready(pod: Any, host: Host) -> bool:
-    (probe,) = (item["readinessProbe"]["httpGet"] for item in pod["spec"]["containers"] if "readinessProbe" in item)
-    with host.entered():
-        connection = http.client.HTTPSConnection(host.address, probe["port"], timeout=10, context=unverified())
-        with contextlib.closing(connection):
-            connection.request("GET", probe["path"])
-            response = connection.getresponse()
-            assert response.status == 200, response.read()
-    return True
-
-
-async def _replace_member(
-    cluster: Cluster, pods: Mapping[str, Any], hosts: Mapping[str, Host], processes: Iterable[ServerProcess]
-) -> None:
-    """Take the volume of primacy-1 away, and follow "A lost volume"."""
-    pod, in_other_pod = pods["primacy-1"], _exec_prefix(pods["primacy-0"], hosts["primacy-0"])
-    _kill(processes)
-    processes = _start_containers(cluster, pod, hosts)
-    await cluster.wait(f"{_exec_prefix(pod, hosts['primacy-1'])} primacy consensus inspect | grep 'lost its promises'")
-
-    template = cluster.get("statefulset/primacy")["spec"]["template"]
-    script = (REPOSITORY / "docs/how-to/kubernetes.md").read_text().partition("## A lost volume")[2].split("```")[1]
-    script = script.removeprefix("sh").replace("kubectl --namespace db exec primacy-0 --", in_other_pod)
-    cluster.run(script.replace("delete", "delete --dry-run=server"))  # Only a kubelet would complete the deletion.
-    assert cluster.get("statefulset/primacy")["spec"]["template"] == template, "the other pods would be restarted"
-    _kill(processes)
-    _start_containers(cluster, pod, hosts)
-    await cluster.wait(f"{in_other_pod} primacy consensus members | grep -E 'primacy-1 +6 +voter'")
-    await eventually(lambda: _is_ready(pod, hosts["primacy-1"]), within=_WITHIN_S, retry_on=OSError)
-
-
-async def _check(cluster: Cluster, network: Network) -> None:
-    await cluster.start()
-    _prepare(cluster)
-    for command in commands_of("kubernetes.md"):
-        print(f"$ {command.text}", flush=True)
-        cluster.run(command.text)
-
-    await cluster.wait("kubectl wait --timeout 5s --for condition=PodScheduled pod/primacy-{0,1,2}")
-    pods = {pod["metadata"]["name"]: pod for pod in cluster.get("pods")["items"]}
-    zones = sorted(_HOSTS[pod["spec"]["nodeName"]][0] for pod in pods.values())
+        metadata = {"name": name, "labels": {"kubernetes.io/hostname": name, ZONE: zone}}
+        await cluster.create("Node", metadata, status={"allocatable": resources})
+        await cluster.add_volume(name, name, "/unused")
+    await cluster.run("helm install primacy deploy/helm --namespace placement --set image=none,secretName=none")
+    await cluster.wait("kubectl --namespace placement wait --for condition=PodScheduled pod/primacy-{0,1,2}")
+    pods = (await cluster.get("pods --namespace placement"))["items"]
+    zones = sorted(_UNEVEN_HOSTS[pod["spec"]["nodeName"]][0] for pod in pods)
     assert zones == ["a", "b", "c"], zones
-    print("three pods are admitted as restricted, and scheduled in three zones")
+    await cluster.run("helm uninstall primacy --namespace placement; kubectl delete nodes --all")
+    release.report("the pods are spread over three zones, although the large hosts are in one")
 
-    hosts = {name: network.add_host(f"10.1.0.{number}") for number, name in enumerate(pods, start=1)}
-    processes = {name: _start_containers(cluster, pod, hosts) for name, pod in pods.items()}
-    for name, pod in pods.items():
-        await eventually(lambda: _is_ready(pod, hosts[name]), within=_WITHIN_S, retry_on=OSError, message=name)  # noqa: B023
-        status = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
-        cluster.run(f"kubectl patch pod {name} --subresource status --patch-file /dev/stdin", status)
-    print("their commands, run as plain processes, pass the readiness probe")
-    in_pod = _exec_prefix(pods["primacy-0"], hosts["primacy-0"])
-    await cluster.wait(f"{in_pod} primacy consensus status >status")
-    print(cluster.run("cat status"), end="")
-    await _replace_member(cluster, pods, hosts, processes["primacy-1"])
-    print("a pod that lost its volume is quarantined, and votes again after the commands of the page")
 
-    def evict(name: str) -> str:
+async def _check_reads(release: Release, client: Host, account: Account) -> None:
+    address = await release.service_address("primacy-shop-replicas")
+    primary = await release.primary()
+    replicas = {server.host.address for server in release.servers if server is not primary}
+    reached: set[str] = set()
+
+    def read() -> bool:
+        with connect(client, address, account, 10) as connection, connection.cursor() as cursor:
+            cursor.execute("SELECT @@report_host AS host")
+            reached.add(cursor.fetchall()[0]["host"])
+        return reached >= replicas
+
+    await eventually(lambda: asyncio.to_thread(read), within=WITHIN_S, retry_on=SQL_ERRORS, message=lambda: reached)
+    release.report("the Service of the replicas leads to both")
+
+
+async def _update_nodes(release: Release) -> None:
+    """Replace every node by a pod with another address. The application must not notice."""
+    cluster = release.cluster
+    nodes, routers = await release.pod_addresses("primacy"), await release.pod_addresses("primacy-router")
+    start_time, primary = time.time(), await release.primary()
+    config = (await cluster.get("configmap/primacy"))["data"]["primacy-0.toml"].partition("[[consensus.members]]")[0]
+    (cluster.directory / "values.yaml").write_text(json.dumps({"config": f'log_level = "INFO"\n{config}'}))
+    await release.follow("Change settings and upgrade")
+    assert not nodes & await release.pod_addresses("primacy")
+    assert routers == await release.pod_addresses("primacy-router")
+    await release.healthy()
+    assert await release.primary() is primary
+    rows = [write.row for write in release.ledger.since(start_time)]
+    assert rows == list(range(rows[0], rows[-1] + 1)), "a write has failed"
+    release.report(f"all nodes have other addresses; none of the {len(rows)} writes meanwhile has failed")
+
+    refusal = await cluster.run("helm upgrade primacy deploy/helm --reuse-values --set nodes=5 2>&1 || true")
+    assert "cannot be changed" in refusal, refusal
+
+
+async def _kill_primary(release: Release) -> None:
+    old_primary = await release.primary()
+    release.report(f"kill -9 of {old_primary.spec.name}")
+    kill_time = time.time()
+    await old_primary.kill()
+    new_primary = await release.primary()
+    first = next(write for write in release.ledger.since(0) if write.server == new_primary.endpoint)
+    outage_s = first.acknowledge_time - kill_time
+    release.report(f"the Service leads to {new_primary.spec.name} after {outage_s:.1f} s; no write is lost")
+    await old_primary.start()
+    await release.healthy()
+
+
+async def _replace_routers(release: Release) -> None:
+    await release.cluster.run(
+        "kubectl rollout restart statefulset/primacy-router; kubectl rollout status statefulset/primacy-router"
+    )
+    await release.primary()
+    await release.healthy()  # Not so if the former pods counted as silent routers.
+    release.report("the routers were replaced; no write is lost")
+
+
+async def _lose_volume(release: Release) -> None:
+    cluster = release.cluster
+    volume = await cluster.volume_of("data-primacy-1")
+    volume.rename(volume.with_name("lost"))  # The running pod keeps it.
+    volume.mkdir()
+    await cluster.run("kubectl delete pod primacy-1")
+    await cluster.wait("kubectl exec primacy-1 -- primacy consensus inspect | grep 'lost its promises'")
+    release.report("primacy-1 has lost its volume, and does not vote")
+    template = (await cluster.get("statefulset/primacy"))["spec"]["template"]
+    await release.follow("A lost volume")
+    assert (await cluster.get("statefulset/primacy"))["spec"]["template"] == template, "the other pods are restarted"
+    await cluster.wait(f"{_PRIMACY} consensus members | grep -E 'primacy-1 +6 +voter'")
+    await release.healthy()
+
+
+async def _evict(release: Release) -> None:
+    async def evict(name: str) -> str:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
-        return cluster.run(
-            f"kubectl create --raw /api/v1/namespaces/db/pods/{name}/eviction -f - 2>&1 || true", eviction
-        )
+        path = f"/api/v1/namespaces/db/pods/{name}/eviction"
+        return await release.cluster.run(f"kubectl create --raw {path} --filename - 2>&1 || true", eviction)
 
-    await cluster.wait("kubectl wait --timeout 5s --for jsonpath={.status.disruptionsAllowed}=1 pdb/primacy")
-    assert "Success" in (answer := evict("primacy-0")), answer
-    assert "disruption budget" in (answer := evict("primacy-1")), answer
-    print("the disruption budget allows one eviction, and refuses a second")
+    await release.cluster.wait("kubectl wait --for jsonpath={.status.disruptionsAllowed}=1 pdb/primacy")
+    assert "Success" in (answer := await evict("primacy-0")), answer
+    assert "disruption budget" in (answer := await evict("primacy-1")), answer
+    release.report("the disruption budget allows one eviction, and refuses a second")
 
-    cluster.run("helm upgrade primacy deploy/helm --reuse-values --set image=primacy:next")
-    answer = cluster.run("helm upgrade primacy deploy/helm --reuse-values --set nodes=5 2>&1 || true")
-    assert "cannot be changed" in answer, answer
-    print("an upgrade to another image is accepted, one to another number of nodes is refused")
-    print("NO POD WAS RUN: there is no kubelet, so the image, the volumes and the cluster's DNS are not tested")
+
+async def _check(cluster: Cluster, network: Network, cleanup: contextlib.AsyncExitStack) -> None:
+    applications = cleanup.enter_context(contextlib.ExitStack())  # Closed after the servers have ended.
+    servers, credentials = await start_servers(network, cluster.directory, cleanup)
+    release = Release(cluster, servers)
+    await cluster.start({server.spec.name: server.host.address for server in servers})
+
+    # What the page assumes. There is no registry, so the routers get the image that the hosts have.
+    chart = Path(shutil.copytree(REPOSITORY / "deploy/helm", cluster.directory / "deploy/helm"))
+    await cluster.run(f"sed -i 's|image: haproxy:.*|image: {_ROUTER_IMAGE}|' {chart}/values.yaml")
+    (cluster.directory / "password").write_text(credentials.management.password)
+    (cluster.directory / "reader_password").write_text(credentials.reader.password)
+    await cluster.create("Namespace", {"name": "db", "labels": {"pod-security.kubernetes.io/enforce": "restricted"}})
+
+    await _check_placement(release)
+    hosts = [await cluster.add_host(site) for site in SITES]
+    await cluster.wait(f"kubectl wait --for condition=Ready node {' '.join(SITES)}")
+    release.report("three kubelets are ready")
+
+    await release.follow("Install")
+    await release.follow("A Service that follows the primary")
+    address = await release.service_address("primacy-shop-primary")
+    applications.callback(Application(hosts[0], address, credentials.app, release.ledger).close)
+    assert await release.primary() is servers[0]
+    await _check_reads(release, hosts[1], credentials.app)
+    await _update_nodes(release)
+    await _kill_primary(release)  # The routers now depend on gateways that were not there when they started.
+    await _replace_routers(release)
+    await _lose_volume(release)
+    await _evict(release)
+    await release.primary()
+    release.report(f"the primary has all {len(release.ledger.writes)} acknowledged writes")
 
 
 async def _main() -> None:
     require_privileges()
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
     async with contextlib.AsyncExitStack() as cleanup:
         directory = RunDirectory(Path(tempfile.gettempdir()))
         cleanup.callback(directory.remove)
         network = cleanup.enter_context(contextlib.closing(Network()))
+        cluster = await asyncio.to_thread(Cluster, directory.path, network, cleanup)
+        _build_images(directory.path / "images.tar")
         try:
-            await _check(await asyncio.to_thread(Cluster, directory.path, cleanup), network)
+            await _check(cluster, network, cleanup)
         except AssertionError:
-            print((directory.path / "output.log").read_text()[-8000:])
+            for log in (directory.path / "output.log", *directory.path.glob("dc*/output.log")):
+                print(f"--- {log}\n{log.read_text()[-3000:]}")
+            with contextlib.suppress(AssertionError):
+                print(await cluster.run(_DIAGNOSIS))
             raise
 
 

@@ -1,4 +1,4 @@
-"""The commands of a page in docs/how-to.
+"""The commands of a page in docs/.
 
 A comment before a code block says where it runs: `<!-- run on: db-a db-b -->`. With `check on` instead, its commands
 only verify the result.
@@ -24,14 +24,22 @@ class Command:
     only_checks: bool
 
 
-def commands_of(page: str) -> list[Command]:
-    """Return the marked commands of a page, such as `install.md`: block by block, and within a block host by host."""
+def commands_of(page: str, section: str = "") -> list[Command]:
+    """Return the marked commands of a page: block by block, and within a block host by host.
+
+    Args:
+        page: Such as `how-to/install.md`.
+        section: A heading of the second level; empty = the whole page.
+    """
+    text = (REPOSITORY / "docs" / page).read_text(encoding="utf-8")
+    if section:
+        text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
     commands = [
         Command(host, line, verb == "check")
-        for verb, hosts, block in _BLOCK.findall((REPOSITORY / "docs/how-to" / page).read_text(encoding="utf-8"))
+        for verb, hosts, block in _BLOCK.findall(text)
         for host in hosts.split()
         for line in re.split(r"(?<!\\)\n", block)
         if line.strip() and not line.startswith("#")
     ]
-    assert commands, f"{page} has no marked code block"
+    assert commands, f"{page} {section} has no marked code block"
     return commands

@@ -30,13 +30,7 @@ spec:
         checksum/config: {{ include "primacy.config" . | sha256sum }}
         kubectl.kubernetes.io/default-container: gateway
     spec:
-      automountServiceAccountToken: false
-      # The variables of a Service named primacy-… would be taken for settings.
-      enableServiceLinks: false
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
-      priorityClassName: {{ quote .Values.priorityClassName }}
+      {{- include "primacy.podSpec" . | nindent 6 }}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -51,13 +45,6 @@ spec:
           labelSelector:
             matchLabels: {{- include "primacy.labels" . | nindent 14 }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
       containers:
         {{- range $service := list "consensus" "discovery" "analysis" "recovery" "gateway" }}
         - name: {{ $service }}
@@ -71,6 +58,9 @@ spec:
             - {name: PRIMACY_ALL_TLS_CERT_FILE, value: /etc/primacy/$(POD).pem}
             - {name: PRIMACY_ALL_TLS_KEY_FILE, value: /etc/primacy/$(POD).key}
             - {name: PRIMACY_ALL_TLS_CA_FILE, value: /etc/primacy/ca.pem}
+          {{- if and (eq $service "discovery") $.Values.seeds }}
+            - {name: PRIMACY_DISCOVERY_SEEDS, value: {{ join "," $.Values.seeds | quote }}}
+          {{- end }}
           {{- if eq $service "gateway" }}
           # There is no liveness probe: a restart does not bring back a quorum.
           readinessProbe:
@@ -79,10 +69,7 @@ spec:
             timeoutSeconds: 3
           {{- end }}
           resources: {{ toJson $.Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: {{- include "primacy.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/primacy, readOnly: true}
             - {name: data, mountPath: /var/lib/primacy}

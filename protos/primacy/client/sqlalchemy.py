@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import weakref
+from collections.abc import Mapping
 from typing import Any, Final
 
 from primacy.client import Primary, PrimaryFollower
@@ -22,7 +23,9 @@ class PrimaryChanged(Exception):
     """The connection leads to a former primary. Raised as `orig` of an `OperationalError`: repeat the transaction."""
 
 
-def follow_primary(engine: Engine, follower: PrimaryFollower) -> None:
+def follow_primary(
+    engine: Engine, follower: PrimaryFollower, *, addresses: Mapping[str, tuple[str, int]] | None = None
+) -> None:
     """Connect a new engine to the current primary instead of the host and port of its URL. Not for asyncio engines.
 
     During a switchover, connections that are in use finish their work, and a checkout waits for the new primary.
@@ -30,6 +33,10 @@ def follow_primary(engine: Engine, follower: PrimaryFollower) -> None:
     When the epoch changes, the pool is dropped. A connection that is in use is closed at its next statement or commit,
     which raises `OperationalError` and is not sent. A statement that was already sent is not interrupted, so set the
     timeouts of the driver. Connecting raises `NoPrimary` if the follower has had no response yet.
+
+    Args:
+        addresses: Host and port at which this program reaches a server, by the `host:port` that the nodes report, for
+            servers behind port mappings or tunnels. Other servers are reached as reported.
     """
     dropped_count, has_connections = 0, False
     dropped = weakref.WeakSet[Pool]()
@@ -41,8 +48,9 @@ def follow_primary(engine: Engine, follower: PrimaryFollower) -> None:
         nonlocal has_connections
         primary = follower.await_primary()
         entry.info[_EPOCH], entry.info[_POOL], has_connections = _epoch_of(primary), dropped_count, True
+        host, port = (addresses or {}).get(primary.endpoint, (primary.host, primary.port))
         # Threads may share `options`, so it is not modified.
-        connection = dialect.connect(*arguments, **{**options, "host": primary.host, "port": primary.port})
+        connection = dialect.connect(*arguments, **{**options, "host": host, "port": port})
         # Galera refuses named locks.
         with contextlib.suppress(dialect.loaded_dbapi.Error), contextlib.closing(connection.cursor()) as cursor:
             cursor.execute(_CLOSES_ITSELF)

@@ -48,6 +48,14 @@ async def haproxy(
     ca_file: Annotated[
         Path | None, typer.Option(metavar="FILE", help="With TLS: certificate of the authority.")
     ] = None,
+    gateway: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="HOST:PORT",
+            help="For containers: a gateway to follow, whose address HAProxy keeps resolving in DNS; once per node. "
+            "No node is contacted, so each CLUSTER must be an alias or an id.",
+        ),
+    ] = None,
 ) -> None:
     """Print an HAProxy configuration that routes applications to the primary and the replicas of clusters.
 
@@ -56,18 +64,24 @@ async def haproxy(
     """
     parse_seconds(max_lag)
     try:
-        parse_host_port(listen)
+        for endpoint in (listen, *(gateway or ())):
+            parse_host_port(endpoint)
     except ValueError as error:
         raise CtlError(str(error), Exit.USAGE) from None
     if (certificate is None and token_file is None) is not (ca_file is None):
         raise CtlError("--ca-file and one of --token-file and --certificate must be used together", Exit.USAGE)
     tls = "" if ca_file is None else f" ssl verify required ca-file {ca_file}"
-    backends = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
+    if gateway:
+        backends, endpoints = [RoutedCluster(name, ()) for name in clusters], gateway
+    else:
+        backends = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
+        endpoints = [node.endpoint(Service.GATEWAY) for node in await known_nodes(session.suite)]
     gateways = Gateways(
-        tuple([node.endpoint(Service.GATEWAY) for node in await known_nodes(session.suite)]),
+        tuple(endpoints),
         relay_port,
         tls if certificate is None else f"{tls} crt {certificate}",
         token_file,
+        follows_dns=bool(gateway),
     )
     text = configuration(gateways, backends, listen, max_lag, state_file, site)
     print(json_line({"configuration": text}) if session.output is OutputFormat.JSON else text, end="")

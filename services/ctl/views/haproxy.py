@@ -24,12 +24,15 @@ class Gateways:
         relay_port: Port on loopback through which the script reaches them.
         tls: Parameters of their servers for TLS, with a leading space; empty = without.
         token_file: The file from which the script reads its token; None = it sends none.
+        follows_dns: HAProxy resolves their names every second, not only when it starts. It asks the name servers
+            of /etc/resolv.conf, and uses neither its search domains nor /etc/hosts.
     """
 
     endpoints: tuple[str, ...]
     relay_port: int
     tls: str = ""
     token_file: Path | None = None
+    follows_dns: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,12 +73,15 @@ def configuration(
         script=SCRIPT,
         servers=_gateway_servers(gateways),
     )
+    if gateways.follows_dns:
+        sections.append(_RESOLVERS)
     return "\n".join((general, *sections))
 
 
 def _gateway_servers(gateways: Gateways) -> str:
+    options = gateways.tls + (" resolvers gateways" if gateways.follows_dns else "")
     return "\n".join(
-        f"    server node{n} {endpoint}{gateways.tls}" for n, endpoint in enumerate(gateways.endpoints, start=1)
+        f"    server node{n} {endpoint}{options}" for n, endpoint in enumerate(gateways.endpoints, start=1)
     )
 
 
@@ -148,4 +154,10 @@ backend {name}_replicas
     default-server disabled
 {servers}
     server-template spare 32 192.0.2.1:3306
+"""
+
+_RESOLVERS: Final = """\
+# A gateway may have another address after a restart.
+resolvers gateways
+    parse-resolv-conf
 """

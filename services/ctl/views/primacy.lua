@@ -7,6 +7,7 @@
 local RELAY_PORT = assert(tonumber(os.getenv("PRIMACY_RELAY_PORT")), "generate haproxy.cfg with `primacy routing`")
 local STATE_FILE = os.getenv("PRIMACY_STATE_FILE")
 local TOKEN_FILE = os.getenv("PRIMACY_TOKEN_FILE")
+local ROUTER_ID = os.getenv("PRIMACY_ROUTER_ID") -- Unique, and the same when this router returns at another address.
 local START_S = 2 -- The saved routes may be old, so the gateways get this long to answer first.
 local SILENCE_S = 4 -- A gateway sends a line every second.
 local RETRY_MS = 500
@@ -200,6 +201,9 @@ end
 -- The token is read for each stream, so a new one needs no reload.
 local function identification()
     local headers = "Primacy-Router: " .. core.get_info().node .. "\r\n"
+    if ROUTER_ID then
+        headers = headers .. "Primacy-Router-Id: " .. ROUTER_ID .. "\r\n"
+    end
     if TOKEN_FILE then
         local file = assert(io.open(TOKEN_FILE))
         local token = (file:read("a") or ""):match("primacy_%S+")

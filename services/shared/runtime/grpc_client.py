@@ -174,6 +174,8 @@ _OPTIONS: Final = (
     # In spite of its name, this is also the connection timeout: three round trips with TLS, and a busy server.
     ("grpc.min_reconnect_backoff_ms", 2_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
+    # The default is 30 s, for which a pod that returns at another address would stay unreachable.
+    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
     ("grpc.max_receive_message_length", 64 * 1024 * 1024),
 )
 
@@ -184,7 +186,7 @@ def open_channel(
     """Open a channel to a service; it connects when needed, and reconnects automatically within a second.
 
     Args:
-        endpoint: `host:port`, resolved at each connection attempt.
+        endpoint: `host:port`, resolved again at most once a second while connections fail.
         settings: TLS files of this process, read again when they change; without them, the channel is not encrypted.
         options: gRPC channel arguments that replace the default ones.
         token: Bearer token for each call; empty = none.

@@ -90,6 +90,12 @@ class Network:
         )
         return host
 
+    def add_route(self, prefix: str, host: Host) -> None:
+        """Make a host the router of a subnet."""
+        self._router.configure(f"route add {prefix} via {host.address}")
+        with host.entered():
+            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+
     def add_to_lan(self, host: Host) -> None:
         """Give a host a second interface, in one Ethernet segment for all sites; `cut_off` does not affect it."""
         number = self._hosts.index(host) + 1

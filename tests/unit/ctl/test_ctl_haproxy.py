@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from services.ctl.views.haproxy import STATE_FILE, Gateways, RoutedCluster, configuration
+from tests.support.command_line import primacy
 
 EXAMPLE = Path(__file__).parents[3] / "examples/haproxy/haproxy.cfg"
 GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)
@@ -29,3 +30,10 @@ def test_names_are_quoted_for_haproxy() -> None:
 def test_gateways_with_tls_are_verified() -> None:
     text = made(gateways=Gateways(("node1:14056",), 1, " ssl verify required ca-file ca.pem crt haproxy.pem"))
     assert "server node1 node1:14056 ssl verify required ca-file ca.pem crt haproxy.pem\n" in text
+
+
+async def test_named_gateways_need_no_node_and_are_followed_in_dns() -> None:
+    done = await primacy("routing", "haproxy", "shop", "--gateway", "a.db:14056", "--gateway", "b.db:14056")
+    assert done.code == 0, done.err
+    assert "server node2 b.db:14056 resolvers gateways\n" in done.out
+    assert "\nresolvers gateways\n" in done.out

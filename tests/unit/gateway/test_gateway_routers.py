@@ -33,3 +33,14 @@ def test_router_is_reported_from_the_end_of_its_last_stream_until_it_is_forgotte
     assert reasons() == ["router-refused"]
     now_s += 3600
     assert reasons() == []
+
+
+def test_router_with_an_id_stays_the_same_router_at_another_address() -> None:
+    now_s = 0.0
+    routers = Routers(lambda: now_s)
+    stream = Request("GET", STREAM.path, STREAM.path, headers={**STREAM.headers, "primacy-router-id": "router-0.db"})
+    with routers.following(stream, CLIENT):
+        pass
+    with routers.following(stream, "10.0.0.8:40000"):
+        now_s += 60
+        assert routers.states() == {"router-0.db": "following"}
