@@ -18,6 +18,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+import yaml
+
 from tests.install.kubernetes import PAUSE_IMAGE, WITHIN_S, ZONE, Cluster
 from tests.install.page import REPOSITORY, commands_of
 from tests.install.servers import start_servers
@@ -98,6 +100,15 @@ def _build_images(archive: Path) -> None:
     pause = f'FROM {_ROUTER_IMAGE}\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]\n'
     subprocess.run(["docker", "build", "--quiet", "--tag", PAUSE_IMAGE, "-"], input=pause.encode(), check=True)
     subprocess.run(["docker", "save", "--output", archive, _IMAGE, _ROUTER_IMAGE, PAUSE_IMAGE], check=True)
+
+
+def _copy_chart(directory: Path) -> None:
+    """Copy the chart with other defaults: an image that the hosts have, and timers for hosts that share their cores."""
+    file = Path(shutil.copytree(REPOSITORY / "deploy/helm", directory / "deploy/helm"), "values.yaml")
+    values = yaml.safe_load(file.read_text())
+    values["router"]["image"] = _ROUTER_IMAGE
+    values["config"] += '[consensus]\nprofile = "wan"\n'
+    file.write_text(yaml.safe_dump(values))
 
 
 async def _check_placement(release: Release) -> None:
@@ -209,9 +220,7 @@ async def _check(cluster: Cluster, network: Network, cleanup: contextlib.AsyncEx
     release = Release(cluster, servers)
     await cluster.start({server.spec.name: server.host.address for server in servers})
 
-    # What the page assumes. There is no registry, so the routers get the image that the hosts have.
-    chart = Path(shutil.copytree(REPOSITORY / "deploy/helm", cluster.directory / "deploy/helm"))
-    await cluster.run(f"sed -i 's|image: haproxy:.*|image: {_ROUTER_IMAGE}|' {chart}/values.yaml")
+    _copy_chart(cluster.directory)
     (cluster.directory / "password").write_text(credentials.management.password)
     (cluster.directory / "reader_password").write_text(credentials.reader.password)
     await cluster.create("Namespace", {"name": "db", "labels": {"pod-security.kubernetes.io/enforce": "restricted"}})

@@ -42,6 +42,8 @@ _CNI: Final = PackageSource("CNI plugins", "bookworm", ("containernetworking-plu
 _CONTROL_PLANE: Final = "10.0.0.2"
 _CONTROLLERS: Final = "statefulset,disruption,serviceaccount,persistentvolume-binder,pvc-protection,endpointslice"
 _VOLUMES_PER_HOST: Final = 2
+_CPU_WEIGHTS: Final = {"cpu.shares": 5 * 1024, "cpu.weight": 5 * 100}
+"""That of five processes, in cgroups v1 and v2. By default, all pods of a host would compete as one process."""
 _PAUSE_S: Final = 2.0
 
 # With the times to live of kubeadm: a pod that was replaced keeps its former address in DNS for up to 30 s.
@@ -236,6 +238,9 @@ class Cluster:
                 cgroup = Path(mount.mountpoint, name)
                 cgroup.mkdir()
                 self._cleanup.push_async_callback(_remove_cgroup, cgroup)
+                for file, weight in _CPU_WEIGHTS.items():
+                    if (cgroup / file).exists():
+                        (cgroup / file).write_text(str(weight))
         return name
 
 
