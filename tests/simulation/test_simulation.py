@@ -72,6 +72,9 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(7052, Violation.USELESS_REMEDY, id="a replica resumes in a log that is out of order"),
         pytest.param(7069, Violation.FALSE_NO_LOSS, id="a power cut during a switchover of unsynced servers"),
         pytest.param(4512, Violation.FALSE_NO_LOSS, id="a silent primary restarts before its failover"),
+        pytest.param(4369, Violation.AVOIDABLE_LOSS, id="a restored channel skips what the primary has lost"),
+        pytest.param(7204, Violation.USELESS_REMEDY, id="the applier of a restored channel waits for a replica"),
+        pytest.param(7340, Violation.FALSE_HEALTHY, id="a restored channel from a read-only server makes a pair"),
     ],
 )
 def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:

@@ -344,7 +344,8 @@ class Members:
 
     def has_restored_channel(self, primary: Server) -> bool:
         """Return whether a restarted primary replicates from a former one: a power cut can undo a channel's removal."""
-        sources = primary.reading.sources if primary.reading is not None and primary.has_restarted else ()
+        channels = primary.reading.channels if primary.reading is not None and primary.has_restarted else ()
+        sources = {channel.source for channel in channels}  # Also of a left-over channel, which the start has started.
         return any(
             server.key in sources and self.was_primary(server) and not self.is_declared_partner(server)
             for server in self._servers.values()

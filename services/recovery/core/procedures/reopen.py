@@ -47,7 +47,7 @@ def plan_writable(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
     if silent := silence(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    if primary.read_only is not True and not (restarted and primary.writable and primary.sources):
+    if primary.read_only is not True and not (restarted and primary.writable and primary.channels):
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
     if primary.group is not None:
         reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
@@ -65,7 +65,7 @@ def plan_writable(situation: Situation) -> Plan:
             return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
     operations = (*before_writes(situation, primary), SetReadOnly(False))
     steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
-    if sources and partner is None:
+    if (sources or (restarted and primary.channels_left_over)) and partner is None:
         steps.insert(0, step_on(primary, StepKind.DETACH, _removal_of_channels(primary)))
     steps += upstream_steps(primary, situation.policy.upstreams, is_primary=True, starts=restarted)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
