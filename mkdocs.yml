@@ -51,6 +51,7 @@ nav:
           - how-to/by-hand.md
           - how-to/upstreams.md
           - how-to/gtid.md
+          - how-to/standby.md
           - how-to/rebuild.md
           - how-to/changes.md
           - how-to/export.md

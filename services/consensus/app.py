@@ -204,7 +204,10 @@ class ConsensusApp:
         """Return the primary of a cluster (id, exact alias, a present or former primary), or raise `ClusterUnknown`."""
         if linearizable:
             await self.read_barrier()
-        primary = self.loop.machine.find_primary(cluster) or self.loop.machine.directory.find_server(cluster)
+        machine = self.loop.machine
+        primary = machine.find_primary(cluster)
+        if primary is None and (of_server := machine.directory.find_server(cluster)) is not None:
+            primary = machine.find_primary(of_server.cluster_id)
         if primary is None:
             raise ClusterUnknown(cluster)
         return primary

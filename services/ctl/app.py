@@ -80,6 +80,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "split": "cluster:split",
         "partner": "cluster:partner",
         "upstream": "cluster:upstream",
+        "standby": "cluster:standby",
         "name": "registry.items:name",
         "site": "registry.items:site",
         "tag": "registry.items:tag",

@@ -66,7 +66,7 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
     return DirectoryEntry(
         cluster_id=primary.cluster_id,
         alias=primary.alias,
-        server_uuid=primary.server_uuid.lower(),
+        server_uuid="" if record.merged_into else primary.server_uuid.lower(),
         epoch=primary.epoch,
         member_uuids=tuple(member.server_uuid.lower() for member in record.members),
         endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,

@@ -93,6 +93,14 @@ class DirectoryFollower:
         """Return the published primary of a cluster by its alias or id; None if there is none."""
         return self._by_name.get(cluster)
 
+    def distant_replicas(self, name: str, primary: PublishedPrimary) -> set[str]:
+        """Return the members that the name of a cluster does not stand for: standbys, or all but a named standby."""
+        entry = self._by_id.get(primary.cluster_id)
+        subclusters = entry.subclusters if entry is not None else ()
+        names_standby = name != primary.alias and any(part.name == name for part in subclusters)
+        distant = (part for part in subclusters if (part.name != name if names_standby else part.standby))
+        return {plain(endpoint) for part in distant for endpoint in part.endpoints}
+
     def is_replaced(self, primary: PublishedPrimary) -> bool:
         """Return whether a failover has chosen another primary, so that this one must receive no more writes."""
         return any(
@@ -154,7 +162,9 @@ class DirectoryFollower:
                 self.leader_contact_at = self._heard_at - self._staleness_s
             if first:
                 self._by_id, self._known = {}, True
-            if first or message.changed:
+            for cluster_id in message.removed_cluster_ids:
+                self._by_id.pop(cluster_id, None)
+            if first or message.changed or message.removed_cluster_ids:
                 self._take(message.changed)
             first = False
 
@@ -186,7 +196,10 @@ class DirectoryFollower:
             )
             for primary in self._by_id.values()
         }
-        self._by_name = {alias: primaries[holder] for alias, holder in self._holders.items()} | primaries
+        of_subclusters = {part.name: entry.cluster_id for entry in self._by_id.values() for part in entry.subclusters}
+        self._by_name = {
+            name: primaries[holder] for name, holder in (of_subclusters | self._holders).items()
+        } | primaries
         self.notify_change()
 
     def notify_change(self) -> None:

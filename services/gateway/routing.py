@@ -124,7 +124,7 @@ class Routing:
                     interval_s = min(interval_s, valid_s / 3)
                     # A router ends a drain by itself when the report expires.
                     valid_s = round(min(valid_s, self._directory.drain_left_s(primary) or valid_s), 3)
-                    lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(primary, max_lag, site)} ;\n")
+                    lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(name, primary, max_lag, site)} ;\n")
             await send({"type": "http.response.body", "body": "".join(lines).encode() or b"\n", "more_body": True})
             with contextlib.suppress(TimeoutError):
                 # All streams wake up together, which costs less than a turn of the loop for each.
@@ -132,23 +132,24 @@ class Routing:
                     await changed.wait()
         await send({"type": "http.response.body", "body": b""})
 
-    def _route(self, primary: PublishedPrimary, max_lag: timedelta, site: str) -> str:
+    def _route(self, cluster_name: str, primary: PublishedPrimary, max_lag: timedelta, site: str) -> str:
         cluster = self._clusters.of(primary)
         members = cluster.members or {}
         # Every member is resolved, so that the address is known when it is promoted.
         servers = {name: f"{quote(name, safe=':')}={self._addresses.of(name)}" for name in (primary.endpoint, *members)}
         fields = [primary.cluster_id, str(primary.epoch), cluster.standing(primary), servers[primary.endpoint]]
-        marks = self._readers(primary, cluster, max_lag, site)
+        marks = self._readers(primary, cluster, max_lag, site, self._directory.distant_replicas(cluster_name, primary))
         readers = [f"{mark}{servers[name]}" for name, mark in marks.items()]
         return " ".join(fields + (readers if members else ["?"]))
 
     def _readers(
-        self, primary: PublishedPrimary, cluster: ClusterFollower, max_lag: timedelta, site: str
+        self, primary: PublishedPrimary, cluster: ClusterFollower, max_lag: timedelta, site: str, distant: set[str]
     ) -> dict[str, str]:
         """Return the servers whose data may be read; `!` marks those that keep their connections, but get no more."""
         replicas = {name: member for name, member in (cluster.members or {}).items() if name != primary.endpoint}
         fit = [name for name, replica in replicas.items() if not problem_of(replica, max_lag)]
-        chosen = [name for name in fit if site and replicas[name].data_center == site] or fit
+        chosen = [name for name in fit if site and replicas[name].data_center == site]
+        chosen = chosen or [name for name in fit if name not in distant]
         fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
         if cluster.standing(primary) in _ROUTABLE:
             fresh.append(primary.endpoint)

@@ -275,7 +275,9 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(PlannedWorkServicer(planned_work), server)
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
-            health_pb2_grpc.add_HealthServiceServicer_to_server(HealthServicer(health, node_state.cluster_of), server)
+            health_pb2_grpc.add_HealthServiceServicer_to_server(
+                HealthServicer(health, node_state.cluster_or_standby), server
+            )
             node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(NodeReportServicer(group.report), server)
             testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
             notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)

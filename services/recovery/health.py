@@ -21,6 +21,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.standbys import standbys_of
 from services.recovery.core.health import readiness
 from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready
@@ -37,6 +38,7 @@ from services.recovery.messages.convert import (
     promotion_to_proto,
     rehearsal_to_proto,
     roles_to_proto,
+    standby_to_proto,
 )
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
@@ -281,6 +283,7 @@ class HealthMonitor:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))
             health.upstreams.extend(map(upstream_to_proto, published.upstreams))
+            health.standbys.extend(map(standby_to_proto, standbys_of(published, topology)))
             if (planned_work := planned_work_to_proto(published.planned_work)).ByteSize():
                 health.planned_work.CopyFrom(planned_work)
             if published.recovery_id:

@@ -117,6 +117,8 @@ class Action(enum.StrEnum):
     SET_READ_ONLY = enum.auto()
     FOLLOW_FORMER_PRIMARY = enum.auto()
     KILL_SOURCE = enum.auto()
+    CHANGE_REGION = enum.auto()
+    LOSE_REGION = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -222,6 +224,8 @@ ONLY_SIMULATED: Final = frozenset(
         Action.KILL_SOURCE,
         Action.MOVE_TO_OTHER_CLUSTER,
         Action.SPLIT,
+        Action.CHANGE_REGION,
+        Action.LOSE_REGION,
     }
 )
 """Actions that no round on real servers has."""

@@ -180,6 +180,8 @@ class Checker:
     def _before_writes(self, cluster: Cluster, server: Server, recovery: Recovery, *, is_automatic: bool) -> None:
         self.observe()
         self._end_claims_about(server)  # The guards below judge whether it may write again.
+        if (standby := cluster.standby_of(server)) and (is_automatic or recovery.requested_successor is None):
+            self.violate(Violation.POLICY_IGNORED, f"{server} of the standby {standby} is promoted without a request")
         age_s = self.world.now_s - self.world.moment_of(recovery.start_time) if recovery.start_time else 0
         known = [member for member in cluster.members if member is not server and member not in cluster.strays]
         steady = [member for member in known if self._duration_s(("reachable", member)) > age_s + _NOTICE_S]
@@ -375,6 +377,7 @@ class Checker:
                     self._sample_writers(cluster)
                     self._sample_verdicts(cluster)
                     self._sample_remedies(cluster)
+                    self._sample_standbys(cluster)
 
     def _lasts(self, condition: Hashable, holds: object) -> bool:
         """Record whether a condition holds; return whether it has done so for longer than evidence may take."""
@@ -426,6 +429,12 @@ class Checker:
         for node in self.nodes:
             if self._lasts(("healthy", cluster, node), defect and node in healthy):
                 self.violate(Violation.FALSE_HEALTHY, f"{node} calls {cluster.name} healthy, but {defect}")
+
+    def _sample_standbys(self, cluster: Cluster) -> None:
+        misplacement = next(cluster.misplacements(), "")
+        is_due = misplacement and not next(cluster.defects(), "") and all(map(self._may_act_on, cluster.members))
+        if self._lasts(("misplaced", cluster), is_due):
+            self.violate(Violation.NOT_SETTLED, misplacement)
 
     def _sample_remedies(self, cluster: Cluster) -> None:
         verdicts = (node.recovery.health.clusters.get(cluster.cluster_id) for node in self.nodes if node.recovery)

@@ -50,6 +50,7 @@ class Cluster:
         strays: Members that primacy cannot know as such: they came back empty or under another address.
         split_s: When an operator cut it off from the first cluster.
         upstream: The cluster from which its primary imports.
+        subclusters: The subcluster of each member; empty: the cluster has no standby.
     """
 
     world: World
@@ -65,10 +66,26 @@ class Cluster:
     strays: list[Server] = field(default_factory=list)
     split_s: float = 0.0
     upstream: Cluster | None = None
+    subclusters: dict[Server, str] = field(default_factory=dict)
 
     @property
     def published(self) -> Server | None:
         return None if self.endpoint is None else self.world.server_at(self.endpoint)
+
+    def standby_of(self, server: Server) -> str:
+        """Return the standby that a member belongs to; empty = none."""
+        name = self.subclusters.get(server, "")
+        return "" if name == self.subclusters.get(self.rightful) else name
+
+    def misplacements(self) -> Iterator[str]:
+        """Yield the replicas with a source in another subcluster, apart from one of each standby below the primary."""
+        followed: set[str] = set()
+        for member, name in self.subclusters.items():
+            source = self.world.server_at(member.channel.info.source) if member.channel.replicates else None
+            if source is not None and self.subclusters[source] != name and member not in self.strays:
+                if source is not self.published or name in followed:
+                    yield f"{member} of {name} follows {source}"
+                followed.add(name)
 
     def lacking_on(self, server: Server) -> set[int]:
         """Return the owed rows that still exist, and that a server lacks."""

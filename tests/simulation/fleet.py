@@ -77,6 +77,8 @@ class Fleet:
         assert is_published, "a cluster was not published"
         if scenario.imports is not Imports.NONE:
             await self._start_import(*self.clusters)
+        if scenario.standby_site:
+            await self._declare_standby(self.clusters[0])
         block_period = "--block-period 1s" if scenario.flaps else ""
         options = " ".join(filter(None, (scenario.policy.value, scenario.layout.fleet_policy, block_period)))
         await self.workstation.insist(f"policy set fleet {options}")
@@ -96,6 +98,13 @@ class Fleet:
         await asyncio.sleep(2)
         if self.scenario.imports is Imports.ACCEPTED:
             await self.workstation.insist(f"upstream accept {primary.key}")
+
+    async def _declare_standby(self, cluster: Cluster) -> None:
+        standby = [server for server in cluster.members if self.world.sites[server.host] == self.scenario.standby_site]
+        await self.workstation.insist(f"name set {cluster.cluster_id} {cluster.name}")
+        await asyncio.sleep(2)  # All members are discovered.
+        await self.workstation.insist(f"standby set {standby[0].key} --of {cluster.name} --name dr")
+        cluster.subclusters = {server: "dr" if server in standby else cluster.name for server in cluster.members}
 
     def _add_cluster(self, name: str, specs: tuple[InstanceSpec, ...]) -> None:
         servers = {spec.name: self.add_server(spec) for spec in specs}

@@ -278,6 +278,36 @@ class Nemesis:
     async def failover(self, primary: Server) -> None:
         await self._primacy.run(f"failover {primary.key}")
 
+    async def change_region(self, _: Server) -> None:
+        await self._primacy.run(f"switchover {self._cluster.name} --to {self._standby}")
+
+    async def lose_region(self, _: Server) -> None:
+        """Kill or cut off all servers outside the standby, and promote that, with a lower policy if necessary."""
+        cluster, command = self._cluster, f"failover {self._cluster.name} --to {self._standby}"
+        lost, is_cut = (
+            [server for server in cluster.members if not cluster.standby_of(server)],
+            self._chance.random() < 0.5,
+        )
+        with ExitStack() as cuts:
+            for server in lost:
+                if is_cut:
+                    cuts.enter_context(self._world.cut(server.host))
+                else:
+                    server.kill()
+            self._changed()
+            await asyncio.sleep(self._chance.uniform(0.1, 10))
+            if not await self._primacy.run(command):
+                lowered = "--loss availability-first --durability semi-sync --no-fence"
+                await self._primacy.run(f"policy set {cluster.cluster_id} {lowered}")
+                await self._primacy.run(command)
+            await self.held()
+        for server in lost:
+            server.start()
+
+    @property
+    def _standby(self) -> str:
+        return next(filter(None, map(self._cluster.standby_of, self._cluster.members)))
+
     async def relocate(self, replica: Server) -> None:
         source = self._chance.choice([server for server in self._cluster.members if server is not replica])
         await self._primacy.run(f"relocate {replica.key} --below {source.key}")

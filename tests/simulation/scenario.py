@@ -97,9 +97,19 @@ _FREQUENT: Final = (
 """Actions that move or hide a role. Most faults of the product need one of them, so more seeds have them."""
 
 
-IMPORT_SEEDS: Final = range(1_000_000, 2_000_000)
+IMPORT_SEEDS: Final = range(1_000_000, 1_100_000)
 """Rounds in which the primary imports from another cluster; their faults are those of any other seed."""
 _NOT_WITH_IMPORTS: Final = (Action.MOVE_TO_OTHER_CLUSTER, Action.SPLIT)
+
+STANDBY_SEEDS: Final = range(1_100_000, 1_200_000)
+"""Rounds in which the servers in dc3 are the standby `dr`."""
+_WITH_STANDBY: Final = {
+    "p@dc1 -> r1@dc2 s1@dc3(s2@dc3)": 5,
+    "p@dc1 -> r1@dc1 r2@dc2 s1@dc3(s2@dc3 s3@dc3)": 3,
+    "p@dc1 -> r1@dc2 s1@dc3": 1,
+    "p@dc1 -> s1@dc3(s2@dc3)": 1,
+}
+_NOT_WITH_STANDBY: Final = (Action.MOVE_TO_OTHER_CLUSTER, Action.SPLIT, Action.ADD_REPLICA)
 
 
 class Imports(enum.Enum):
@@ -171,6 +181,7 @@ class Scenario:
     labels_query: str = ""
     has_failover_hook: bool = False
     imports: Imports = Imports.NONE
+    standby_site: str = ""
 
     @property
     def has_other_cluster(self) -> bool:
@@ -198,6 +209,7 @@ class Scenario:
             f"newer version on {' '.join(self.upgraded)}": self.upgraded,
             f"filter on {' '.join(self.filtered)}": self.filtered,
             f"import {self.imports.name.lower()}": self.imports is not Imports.NONE,
+            f"standby in {self.standby_site}": self.standby_site,
             "stock channels": layout.stock_channels,
             "unsynced": not layout.sync_binlog,
             "privileged clients": layout.privileged_clients,
@@ -212,6 +224,8 @@ class Scenario:
 def draw(seed: int) -> Scenario:
     """Return the scenario of a seed."""
     scenario = _draw_with_theme(seed)
+    if seed in STANDBY_SEEDS:
+        return _with_standby(scenario, random.Random(f"standby {seed}"))
     return _with_import(scenario, random.Random(f"import {seed}")) if seed in IMPORT_SEEDS else scenario
 
 
@@ -222,6 +236,36 @@ def _with_import(scenario: Scenario, chance: random.Random) -> Scenario:
         layout=replace(scenario.layout, flavor=Flavor.MYSQL, co_primary=""),
         events=tuple(event for event in scenario.events if event.fault.action not in _NOT_WITH_IMPORTS),
         imports=Imports.ACCEPTED if chance.random() < 0.8 else Imports.FOUND,
+    )
+
+
+def _with_standby(scenario: Scenario, chance: random.Random) -> Scenario:
+    """A third each: the faults of any other seed, a change of region with a crash, and the loss of a region."""
+    others = tuple(event for event in scenario.events if event.fault.action not in _NOT_WITH_STANDBY)
+    change = _event(chance, Action.CHANGE_REGION, 1)
+    crash = Event(
+        weighted(chance, {Fault(Action.KILL_NODE): 3, Fault(Action.KILL): 1, Fault(Action.KILL, secondary=True): 1}),
+        0.6 * chance.random() ** 2,
+        chance.uniform(0.1, 8),
+        chance.getrandbits(32),
+    )
+    loss = _event(chance, Action.LOSE_REGION, 2, chance.choice((None, chance.uniform(0.1, 8))))
+    events = chance.choice(
+        (
+            others,
+            (change, crash, _event(chance, Action.CHANGE_REGION, chance.uniform(3, 15))),
+            (*[change] * (chance.random() < 0.3), loss, *(replace(last, pause_s=15) for last in others[-1:])),
+        )
+    )
+    return replace(
+        scenario,
+        layout=replace(scenario.layout, topology=weighted(chance, _WITH_STANDBY), co_primary=""),
+        events=events,
+        policy=scenario.policy if scenario.policy.acts else Policy.DEFAULT,
+        upgraded=(),
+        filtered=(),
+        last_pause_s=max(scenario.last_pause_s, 16 if loss in events else 0),
+        standby_site="dc3",
     )
 
 

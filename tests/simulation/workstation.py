@@ -56,12 +56,12 @@ def call_of(line: str) -> Call | None:
     match shlex.split(line):
         case ["switchover", cluster, "--to", target]:
             return RECOVERY, recovery_pb2.StartSwitchoverRequest(
-                cluster=cluster, successor=target, start_replication=True
+                cluster=cluster, start_replication=True, **_successor(target)
             )
         case ["failover", cluster]:
             return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster)
         case ["failover", cluster, "--to", target]:
-            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster, successor=target)
+            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster, **_successor(target))
         case ["recover", instance]:
             return RECOVERY, recovery_pb2.StartRecoveryRequest(instance=instance)
         case ["rejoin", instance]:
@@ -99,6 +99,11 @@ def call_of(line: str) -> Call | None:
             return CLUSTERS, cluster_pb2.SplitClusterRequest(instance=instance, alias=name)
         case ["partner", "set", instance]:
             return CLUSTERS, cluster_pb2.SetPartnerRequest(cluster=instance, instance=instance)
+        case ["standby", "set", standby, "--of", cluster, *options]:
+            name = options[-1] if options else ""
+            return CLUSTERS, cluster_pb2.SetStandbyRequest(cluster=cluster, standby=standby, name=name)
+        case ["standby", "unset", standby]:
+            return CLUSTERS, cluster_pb2.UnsetStandbyRequest(standby=standby)
         case ["upstream", "accept", cluster]:
             return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster)
         case ["drain" | "undrain" as verb, instance]:
@@ -122,6 +127,10 @@ def call_of(line: str) -> Call | None:
     return None
 
 
+def _successor(target: str) -> dict[str, Any]:
+    return {"successor" if ":" in target else "standby": target}
+
+
 def _policy(scope: str, options: Iterator[str]) -> registry_pb2.Policy:
     policy = registry_pb2.Policy(fleet=True) if scope == "fleet" else registry_pb2.Policy(cluster_id=scope)
     for option in options:
@@ -132,6 +141,8 @@ def _policy(scope: str, options: Iterator[str]) -> registry_pb2.Policy:
             setattr(policy, _NUMBERS[option], int(next(options)))
         elif option in _SWITCHES:
             setattr(policy, _SWITCHES[option], True)
+        elif option == "--no-fence":
+            policy.fence_required = False
         elif option in {"--block-period", "--failure-timeout"}:
             getattr(policy, option[2:].replace("-", "_")).FromJsonString(next(options))
     return policy
@@ -183,11 +194,11 @@ class Workstation:
         try:
             if "expected_epoch" in fields:
                 named = getattr(request, "cluster", "") or request.instance
-                request.expected_epoch = (await self._call(RECOVERY, recovery_pb2.GetEpochRequest(cluster=named))).epoch
+                request.expected_epoch = (await self.call(RECOVERY, recovery_pb2.GetEpochRequest(cluster=named))).epoch
             if isinstance(request, discovery_pb2.AcknowledgeRewindRequest):  # Each node has its own record.
                 await asyncio.gather(*(self._ask(node, api, request) for node in self._nodes))
                 return ""
-            response = await self._call(api, request)
+            response = await self.call(api, request)
             if api is PLANNED_WORK and not response.progress.done:
                 response = await self.until_idle(request)
         except grpc.aio.AioRpcError as error:
@@ -202,7 +213,7 @@ class Workstation:
         deadline_s = self._world.now_s + _PATIENCE_S
         while True:
             try:
-                response = await self._call(PLANNED_WORK, request)
+                response = await self.call(PLANNED_WORK, request)
             except grpc.aio.AioRpcError as error:
                 is_lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
                 if not is_lost or self._world.now_s > deadline_s:
@@ -233,7 +244,7 @@ class Workstation:
         self._world.note(f"primacy roll {cluster}{problem and f': {problem[:200]}'}")
         return problem
 
-    async def _call(self, api: Api[Any], request: Any) -> Any:
+    async def call(self, api: Api[Any], request: Any) -> Any:
         """Return the response of the first node that can give one, or raise `AioRpcError`."""
         *others, last = sorted(self._nodes, key=lambda node: not node.leads)
         for node in others:
@@ -254,11 +265,11 @@ class Workstation:
 
         The advice of `primacy blockers` counts only if another remedy refers to that command.
         """
-        findings = (await self._call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
-        health = await self._call(HEALTH, health_pb2.GetHealthRequest())
+        findings = (await self.call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
+        health = await self.call(HEALTH, health_pb2.GetHealthRequest())
         conditions = (condition for cluster in health.clusters for condition in cluster.conditions)
         problems = sorted((*findings, *conditions), key=lambda problem: -problem.severity)
-        blocked = (await self._call(RECOVERY, recovery_pb2.ListBlockersRequest())).blocked
+        blocked = (await self.call(RECOVERY, recovery_pb2.ListBlockersRequest())).blocked
         remedies: list[str] = []
         for problem in problems:
             remedies += (blocker.unblocks for blocker in blocked if "`primacy blockers`" in problem.remedy)

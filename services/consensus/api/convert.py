@@ -149,6 +149,7 @@ def update_from_proto(request: journal_pb2.UpdateClusterRequest) -> UpdateCluste
         removed=tuple(_server_uuid(text, "removed") for text in request.removed),
         forgotten=tuple(_server_uuid(text, "forgotten") for text in request.forgotten),
         partner=request.partner and _server_uuid(request.partner, "partner") if request.HasField("partner") else UNSET,
+        merged_cluster_id=optional_uuid_from_request(request.merged_cluster_id, "merged_cluster_id"),
     )
     if request.HasField("upstreams"):
         if request.upstreams.ByteSize() > MAX_DATA_BYTES:
@@ -182,6 +183,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         _check_time(note.next_try_time.seconds, "notes.next_try_time")
         text_from_request(note.failed_kind, "notes.failed_kind", required=False)
         _data_from_request(note.acknowledged + note.errant, "notes.errant")
+        text_from_request(note.subcluster, "notes.subcluster", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
         if len(note.position) > MAX_POSITION:
@@ -356,6 +358,17 @@ def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journa
     for upstream in record.upstreams:
         message.upstreams.add().ParseFromString(upstream)
     return message
+
+
+def subclusters_to_proto(record: ClusterRecord) -> list[primary_pb2.Subcluster]:
+    return [
+        primary_pb2.Subcluster(
+            name=name,
+            endpoints=[member.endpoint for member in members],
+            standby=all(member.role is not Role.PRIMARY for member in members),
+        )
+        for name, members in record.subclusters.items()
+    ]
 
 
 def drain_to_proto(drain: Drain, remaining_ms: int | None = None) -> primary_pb2.Drain:

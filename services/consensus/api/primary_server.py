@@ -96,7 +96,7 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
                 await self._quorum.require_recent()
             machine, previous = self._app.loop.machine, primary
             # An alias that was deleted, or that a second cluster also reports, stays with its cluster.
-            primary = machine.find_primary(cluster) or machine.directory.get(previous.cluster_id) or previous
+            primary = machine.find_primary(cluster) or machine.find_primary(previous.cluster_id) or previous
             changed = primary != previous
 
     async def _changes_within(self, primary: PublishedPrimary, drain: Drain | None, within_s: float) -> bool:
@@ -108,7 +108,8 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
         return True
 
     async def ListPrimaries(self, request: pb.ListPrimariesRequest, context: Any) -> pb.ListPrimariesResponse:
-        primaries = [self._named(primary) for primary in self._app.loop.machine.directory.all()]
+        entries = self._app.loop.machine.directory.all()
+        primaries = [self._named(primary) for primary in entries if not self._is_merged(primary.cluster_id)]
         page, next_page_token = page_of(
             primaries, lambda primary: (primary.alias, primary.cluster_id), request.page_size, request.page_token
         )
@@ -120,8 +121,15 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
         async for revision, changed in watch_changes(self._app.loop, self._changed_since):
             staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
             yield pb.WatchPrimariesResponse(
-                revision=revision, changed=changed, staleness=staleness, stale=self._is_stale()
+                revision=revision,
+                changed=[primary for primary in changed if not self._is_merged(primary.cluster_id)],
+                removed_cluster_ids=[primary.cluster_id for primary in changed if self._is_merged(primary.cluster_id)],
+                staleness=staleness,
+                stale=self._is_stale(),
             )
+
+    def _is_merged(self, cluster_id: str) -> bool:
+        return bool(self._app.loop.machine.clusters.get(cluster_id).merged_into)
 
     def _is_stale(self) -> bool:
         loop = self._app.loop
@@ -133,6 +141,9 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
     def _named(self, primary: PublishedPrimary) -> pb.Primary:
         name = self._app.loop.machine.registry.get("cluster_name", primary.cluster_id)
         message = convert.primary_to_proto(primary, name.value.alias if name is not None else "")
+        message.subclusters.extend(
+            convert.subclusters_to_proto(self._app.loop.machine.clusters.get(primary.cluster_id))
+        )
         if (drain := self._drain_of(primary)) and (remaining_ms := drain.remaining_ms(wall_clock_ms())):
             message.drain.CopyFrom(convert.drain_to_proto(drain, remaining_ms))
         return message

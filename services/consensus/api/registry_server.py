@@ -41,7 +41,13 @@ from services.consensus.member_loop import MemberLoop
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, DomainError, InstanceUnknown
+from services.shared.runtime.errors import (
+    ClusterUnknown,
+    DependencyUnavailable,
+    DomainError,
+    InstanceUnknown,
+    InvalidField,
+)
 from services.shared.runtime.paging import page_of
 from services.shared.runtime.status import transport_message
 from services.shared.runtime.system import new_uuid
@@ -251,6 +257,8 @@ def _resolve_alias(app: ConsensusApp, request: Any) -> str:
     except ValueError:
         published = machine.directory.find(name)
         cluster_id = machine.registry.cluster_named(name) or (published.cluster_id if published else "")
+        if machine.clusters.get(cluster_id).merged_into:  # A policy or a downtime for it would have no effect.
+            raise InvalidField(cluster_field(scope), f"{name} is a part of another cluster: name that one") from None
     if not cluster_id:
         return name
     _set_cluster(request, cluster_id)

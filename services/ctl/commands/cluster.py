@@ -1,4 +1,4 @@
-"""`primacy members`, `pause`, `resume`, `adopt`, `split`, `partner`, `upstream` and `forget`: the record."""
+"""`primacy members`, `pause`, `resume`, `adopt`, `split`, `partner`, `upstream`, `standby` and `forget`: the record."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from primacy.recovery.v1 import health_pb2
 from services.ctl.arguments import ExpectEpochOption, PlanOption, ReasonOption, parse_endpoint, parse_optional_span
 from services.ctl.client import CLUSTERS, HEALTH, expected_epoch
 from services.ctl.session import CommandSession, command, requester
-from services.ctl.views.cluster import declaration_lines, members_lines
+from services.ctl.views.cluster import declaration_lines, members_lines, standbys_lines
 
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 AcceptLossOption = Annotated[
@@ -20,6 +20,7 @@ AcceptLossOption = Annotated[
 
 partner = typer.Typer(help="Declare that two servers of a cluster are meant to be co-primaries.", no_args_is_help=True)
 upstream = typer.Typer(help="Channels from outside a cluster, such as imports.", no_args_is_help=True)
+standby = typer.Typer(help="Standby clusters: read-only copies, such as in another region.", no_args_is_help=True)
 UpstreamOption = Annotated[
     str | None, typer.Option("--channel", metavar="NAME", help="Name of the channel. Default: the only upstream.")
 ]
@@ -44,6 +45,7 @@ async def members(session: CommandSession, cluster: ClusterArgument) -> None:
         pause=health.pause if health.HasField("pause") else None,
         partner=health.partner,
         upstreams=health.upstreams,
+        standbys=health.standbys,
     )
     session.show(lambda: members_lines(record), record)
 
@@ -176,6 +178,56 @@ async def remove_upstream(
         cluster=cluster, channel=channel, accept_loss=accept_loss, reason=reason, validate_only=plan
     )
     await _declare(session, request)
+
+
+@command(standby, "set", timeout="60s")
+async def set_standby(
+    session: CommandSession,
+    servers: Annotated[
+        str, typer.Argument(metavar="STANDBY", help="Another cluster; or a replica, with the servers below it.")
+    ],
+    cluster: Annotated[str, typer.Option("--of", metavar="CLUSTER", help="The cluster to follow.")],
+    name: Annotated[
+        str, typer.Option("--name", metavar="NAME", help="Name of the standby. Default: that of the other cluster.")
+    ] = "",
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """Make servers a standby, which follows the primary of a cluster and is promoted only by request.
+
+    The primary of the standby is made read-only, and attached. Exit code 1 if it has transactions that the cluster
+    lacks, or if a server has no GTIDs. `primacy switchover CLUSTER --to NAME` promotes it.
+    """
+    request = pb.SetStandbyRequest(
+        cluster=cluster, standby=servers, name=name, owner=requester(), reason=reason, validate_only=plan
+    )
+    await _declare(session, request)
+
+
+@command(standby, "unset", timeout="60s")
+async def unset_standby(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="STANDBY", help="Name of the standby.")],
+    alias: Annotated[
+        str, typer.Option("--name", metavar="NEW", help="Name of the new cluster. Default: the same.")
+    ] = "",
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """Make a standby a cluster of its own. Its primary loses its channel, and stays read-only."""
+    request = pb.UnsetStandbyRequest(standby=name, alias=alias, owner=requester(), reason=reason, validate_only=plan)
+    await _declare(session, request)
+
+
+@command(standby, "show", timeout="30s")
+async def show_standbys(
+    session: CommandSession,
+    cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="A cluster, or the name of its standby.")],
+) -> None:
+    """Read the servers, and show what the promotion of each standby would lose."""
+    request = pb.GetStandbysRequest(cluster=cluster)
+    response = await session.suite.leader(CLUSTERS.call(lambda stub: stub.GetStandbys, request))
+    session.show(lambda: standbys_lines(cluster, response), response)
 
 
 @command(timeout="30s")

@@ -50,7 +50,7 @@ async def switchover(
     session: CommandSession,
     cluster: ClusterArgument,
     successor: Annotated[
-        str, typer.Option("--to", metavar="HOST:PORT", help="The new primary: a direct replica of the old one.")
+        str, typer.Option("--to", metavar="HOST:PORT|NAME", help="The new primary: a direct replica, or a standby.")
     ] = "",
     choose: Annotated[bool, typer.Option("--choose", help="Select the best replica.")] = False,
     start: Annotated[
@@ -76,7 +76,8 @@ async def switchover(
     request = pb.StartSwitchoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
-        successor=parse_endpoint(successor) if successor else "",
+        successor=parse_endpoint(successor) if ":" in successor else "",
+        standby="" if ":" in successor else successor,
         choose_successor=choose,
         start_replication=start,
         catch_up_timeout=parse_optional_span(catch_up),
@@ -101,7 +102,10 @@ async def failover(
         typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or the HOST:PORT of its dead primary."),
     ],
     successor: Annotated[
-        str, typer.Option("--to", metavar="HOST:PORT", help="The new primary; default: the best replica.")
+        str,
+        typer.Option(
+            "--to", metavar="HOST:PORT|NAME", help="The new primary, or a standby; default: the best replica."
+        ),
     ] = "",
     catch_up: CatchUpOption = "",
     reason: ReasonOption = "",
@@ -124,7 +128,8 @@ async def failover(
     request = pb.StartFailoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
-        successor=parse_endpoint(successor) if successor else "",
+        successor=parse_endpoint(successor) if ":" in successor else "",
+        standby="" if ":" in successor else successor,
         catch_up_timeout=parse_optional_span(catch_up),
         owner=requester(),
         reason=reason,

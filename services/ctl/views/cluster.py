@@ -38,7 +38,7 @@ def members_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
     ]
     return [
         line("cluster ", strong(cluster.name), _pause(cluster)),
-        *indent([*columns(rows), *map(_upstream, cluster.upstreams)]),
+        *indent([*columns(rows), *map(_upstream, cluster.upstreams), *map(standby_line, cluster.standbys)]),
     ]
 
 
@@ -58,6 +58,33 @@ def _upstream(upstream: Upstream) -> Line:
     return line(
         "upstream ", endpoint_text(upstream.channel.source), f"{name}: ", state, ", stopped" if upstream.stopped else ""
     )
+
+
+def standby_line(standby: cluster_pb2.Standby) -> Line:
+    lag = f"{duration_text(standby.lag)} behind" if standby.HasField("lag") else "its lag is not known"
+    state = warn(standby.problem) if standby.problem else f"its primary is {endpoint_text(standby.primary)}"
+    return line("standby ", strong(standby.name), ": ", state, f", {lag}")
+
+
+def standbys_lines(cluster: str, response: cluster_pb2.GetStandbysResponse) -> list[Line]:
+    if not response.standbys:
+        return [line("cluster ", strong(cluster), " has no standby")]
+    silence = "" if response.primary_responds else bad(", which does not respond")
+    lines = [line(strong(response.active), f" has the primary, {endpoint_text(response.primary)}", silence)]
+    for standby in response.standbys:
+        members = line(f"members: {', '.join(map(endpoint_text, standby.members))}")
+        loss = line(f"if {response.active} were gone now, a promotion would lose ", _loss(standby, response))
+        lines += [standby_line(standby), *indent([members, loss])]
+    return lines
+
+
+def _loss(standby: cluster_pb2.Standby, response: cluster_pb2.GetStandbysResponse) -> Cell:
+    if not standby.HasField("missing_transactions"):
+        return warn("an unknown number of transactions")
+    count = f"{standby.missing_transactions} {'transaction' if standby.missing_transactions == 1 else 'transactions'}"
+    if not response.primary_responds:
+        return warn(f"{count}, and any that {endpoint_text(response.primary)} has committed since it was last read")
+    return warn(count) if standby.missing_transactions else good("only transactions in transit")
 
 
 def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list[Line]:
@@ -87,6 +114,8 @@ def _role(member: ClusterMember) -> Cell:
 
 def _remark(member: ClusterMember, cluster: health_pb2.ClusterHealth) -> str:
     remarks = ["co-primary"] if member.server_uuid == cluster.partner else []
+    if member.subcluster:
+        remarks.append(f"in {member.subcluster}")
     if member.HasField("next_try_time"):
         remarks.append(f"no automatic attempt before {time_text(member.next_try_time)}")
     return ", ".join(remarks)

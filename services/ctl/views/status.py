@@ -33,7 +33,7 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.cluster import planned_work_lines, unsettled_lines
+from services.ctl.views.cluster import planned_work_lines, standby_line, unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
 from services.ctl.views.remedy import action_lines
 from services.shared.topology.remedy import actions_of
@@ -91,7 +91,7 @@ def health_lines(
             break
         lines += story
         if full or len(clusters) == 1:
-            lines += wrapped(indent(planned_work_lines(cluster, now)))
+            lines += wrapped(indent([*map(standby_line, cluster.standbys), *planned_work_lines(cluster, now)]))
         if full:
             lines += indent([*_conditions_lines(cluster.conditions, now), *unsettled_lines(cluster)])
     return lines + (_group_lines(response.fleet, now) if full else wrapped(group))

@@ -182,6 +182,8 @@ class BoardFeed:
             self._responds("consensus")
             for primary in message.changed:
                 self.board.put(f"primary/{primary.cluster_id}", rows.primary_row(primary))
+            for cluster_id in message.removed_cluster_ids:
+                self.board.put(f"primary/{cluster_id}", None)
 
     async def _follow_recoveries(self) -> None:
         call = self._journal.WatchRecords(journal_pb2.WatchRecordsRequest())

@@ -11,7 +11,7 @@ from primacy.recovery.v1 import cluster_pb2_grpc
 
 from services.recovery.controller.declarations import Declarations, Outcome
 from services.recovery.core.model.member import Pause
-from services.recovery.messages.convert import roles_to_proto
+from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.clock import utc_now
@@ -57,9 +57,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
 
     async def SplitCluster(self, request: pb.SplitClusterRequest, context: Any) -> pb.SplitClusterResponse:
         given = fields_from_request(request, "instance", "alias")
-        alias = _stripped(words_from_request(request.alias, "alias", _LONGEST_NAME), "alias")
-        if is_endpoint(alias):
-            raise InvalidField("alias", "has the form of an endpoint, which would name a server, not the cluster")
+        alias = _name(request.alias, "alias")
         outcome = await self._declarations.split(
             given["instance"], alias, _owner(given["owner"]), dry_run=request.validate_only
         )
@@ -84,6 +82,30 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         )
         return pb.RemoveUpstreamResponse(declaration=_to_proto(outcome))
 
+    async def SetStandby(self, request: pb.SetStandbyRequest, context: Any) -> pb.SetStandbyResponse:
+        owner = _owner(fields_from_request(request, "cluster")["owner"])
+        standby = _stripped(words_from_request(request.standby, "standby", _LONGEST_NAME), "standby")
+        outcome = await self._declarations.set_standby(
+            request.cluster, standby, request.name and _name(request.name, "name"), owner, dry_run=request.validate_only
+        )
+        return pb.SetStandbyResponse(declaration=_to_proto(outcome))
+
+    async def UnsetStandby(self, request: pb.UnsetStandbyRequest, context: Any) -> pb.UnsetStandbyResponse:
+        owner, standby = _owner(fields_from_request(request)["owner"]), _name(request.standby, "standby")
+        alias = _name(request.alias or standby, "alias")
+        outcome = await self._declarations.unset_standby(standby, alias, owner, dry_run=request.validate_only)
+        return pb.UnsetStandbyResponse(declaration=_to_proto(outcome))
+
+    async def GetStandbys(self, request: pb.GetStandbysRequest, context: Any) -> pb.GetStandbysResponse:
+        fields_from_request(request, "cluster")
+        record, primary, standbys = await self._declarations.standbys(request.cluster)
+        return pb.GetStandbysResponse(
+            active=record.active_subcluster,
+            primary=str(primary.key),
+            primary_responds=primary.reading.last_check_valid,
+            standbys=map(standby_to_proto, standbys),
+        )
+
     async def ForgetMembers(self, request: pb.ForgetMembersRequest, context: Any) -> pb.ForgetMembersResponse:
         if request.cluster:
             fields_from_request(request)
@@ -102,6 +124,13 @@ def _duration(duration: Duration) -> timedelta:
 
 def _owner(given: str) -> str:
     return words_from_request(given.strip() or "operator", "owner", _LONGEST_NAME)
+
+
+def _name(text: str, field: str) -> str:
+    name = _stripped(words_from_request(text, field, _LONGEST_NAME), field)
+    if is_endpoint(name):
+        raise InvalidField(field, "has the form of an endpoint, which would name a server, not the cluster")
+    return name
 
 
 def _stripped(text: str, field: str) -> str:

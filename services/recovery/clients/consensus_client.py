@@ -200,6 +200,7 @@ class ConsensusClient:
             partner=update.partner,
             upstreams=upstreams_to_proto(update.upstreams),
             planned_work=None if update.planned_work is None else planned_work_to_proto(update.planned_work),
+            merged_cluster_id=update.merged_cluster_id,
         )
         if update.resume:
             request.resume = True

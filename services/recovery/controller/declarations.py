@@ -11,19 +11,22 @@ from typing import Final
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
-from services.recovery.core.cluster import declarations
+from services.recovery.core.cluster import declarations, standby_declarations
 from services.recovery.core.cluster.declarations import Declaration
 from services.recovery.core.cluster.registry_gates import moment
+from services.recovery.core.cluster.standbys import Standby, servers_in, standbys_of, tops_of
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Pause, RecordUpdate
+from services.recovery.core.model.member import Pause, RecordUpdate, Role
 from services.recovery.core.model.recovery import AUTOMATIC
+from services.recovery.core.situation import instance_of
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     ClusterUnknown,
     DependencyUnavailable,
+    DomainError,
     EpochChanged,
     InstanceUnknown,
     RecordChanged,
@@ -31,13 +34,14 @@ from services.shared.runtime.errors import (
 )
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.channel import UpstreamState
-from services.shared.topology.instance import Instance, endpoint_in
+from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.upstreams import channel_of
 
 _AGAIN_S: Final = 0.05
 _PATIENCE: Final = timedelta(seconds=5)
 """How long a request is repeated while the controller changes the same cluster; fences and rejoins are quicker."""
+_ATTACHMENT: Final = timedelta(seconds=15)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,26 +134,176 @@ class Declarations:
             )
 
     async def split(self, endpoint: InstanceKey, alias: str, owner: str, *, dry_run: bool) -> Outcome:
-        cluster_id = str(new_uuid())
+        cluster_id = self._id_for(alias)
 
         async def attempt() -> Outcome:
             server = self._instance(endpoint)
             record = self._idle(self._record(server.cluster_id))
             servers = await self._read(record)
             declaration = declarations.split(record, servers, _find(servers, server.key), alias)
-            is_reported = any(cluster.alias == alias for cluster in self._state.snapshot.clusters.values())
-            if is_reported or self._state.is_named(alias, other_than=cluster_id):
-                raise DeclarationRefused(f"another cluster has the name {alias}")
+            self._require_free(alias, cluster_id, subcluster=_subcluster_that_leaves(record, declaration))
             if dry_run:
                 return Outcome("", declaration)
             # The servers of both clusters report the same alias, so only a name in the registry tells them apart.
             await self._store.name_cluster(cluster_id, alias, owner)
             self._require_unchanged(record)
             first = PublishedPrimary(cluster_id, alias, server.key, server.server_uuid, epoch=0)
-            stored = await self._node.publish(str(new_uuid()), self._token(), first, notes=declaration.update.notes)
+            # Not by `RecoveryNode.publish`, for which a standby still has the name.
+            notes = declaration.update.notes
+            stored = await self._node.consensus.publish(str(new_uuid()), self._token(), first, "", notes)
+            self._state.change_primaries([stored], first=False)
             return Outcome(cluster_id, declaration, stored)
 
         return await self._repeating(attempt)
+
+    def _id_for(self, alias: str) -> str:
+        """Return the ID for a new cluster: that of a former one if the registry still has this name for it."""
+        state = self._state
+        named = (key for key, name in state.registry.names.items() if name.alias == alias)
+        is_standby = state.with_subcluster(alias) is not None
+        ended = (
+            key for key in named if is_standby and key not in state.primaries and key not in state.snapshot.clusters
+        )
+        return next(ended, "") or str(new_uuid())
+
+    def _require_free(self, name: str, *cluster_ids: str, subcluster: str = "") -> None:
+        """Refuse a name that a cluster other than these has, or any subcluster other than this one."""
+        state = self._state
+        aliases = {key: record.alias for key, record in state.primaries.items()}
+        aliases |= {
+            key: cluster.alias for key, cluster in state.snapshot.clusters.items() if not is_endpoint(cluster.alias)
+        }
+        aliases |= {key: named.alias for key, named in state.registry.names.items()}
+        holders = {key for key, alias in aliases.items() if alias == name} - {*cluster_ids}
+        if name == subcluster:  # The registry may keep its name for the cluster that it was before.
+            holders &= state.primaries.keys() | state.snapshot.clusters.keys()
+        if holders or (name != subcluster and state.with_subcluster(name) is not None):
+            raise DeclarationRefused(f"another cluster has the name {name}: choose one with --name")
+
+    async def set_standby(self, cluster: str, named: str, name: str, owner: str, *, dry_run: bool) -> Outcome:
+        """Make another cluster, or a branch of this one, a standby; attach it, if it is not attached yet.
+
+        Raises:
+            ObserveOnly, ChangeRefused: Its primary could not be made read-only; the record was not changed.
+        """
+        stopped: list[InstanceKey] = []
+
+        async def attempt() -> Outcome:
+            record = self._idle(self._record(cluster))
+            if named in record.subclusters and named != record.active_subcluster:
+                return Outcome(record.cluster_id, Declaration((f"{named} is already a standby",)), record)
+            known, other_id = self._joining(record, named)
+            merged = self._state.primaries.get(other_id)
+            subcluster = name or self._name_of(named, other_id)
+            own = subcluster if subcluster in record.subclusters else ""
+            self._require_free(subcluster, record.cluster_id, other_id, subcluster=own)
+
+            joining = await asyncio.gather(*map(self._node.executor.read, known))
+            servers = [server for server in await self._read(record) if server.key not in {new.key for new in joining}]
+            alias = self._state.alias_of(record)
+            declaration = standby_declarations.standby(
+                record, alias, servers, joining, subcluster, merged and self._idle(merged)
+            )
+            top = joining[0]
+            if top.read_only is not True and top.key not in stopped:
+                stopped.append(top.key)
+                if not dry_run:
+                    await self._change(ChangeRequest(ChangeKind.SET_READ_ONLY, top.key, owner=owner))
+                    return await attempt()  # Only a reading from after its last write shows that it has nothing more.
+            effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
+            outcome = await self._apply(record, replace(declaration, effects=effects), dry_run=dry_run)
+            if dry_run or standby_declarations.is_attached(top, servers):
+                return outcome
+            effect = await self._attach(top.key, record, owner)
+            stored = self._state.primaries.get(record.cluster_id)
+            return Outcome(record.cluster_id, Declaration((*effects, effect)), stored)
+
+        return await self._repeating(attempt)
+
+    def _joining(self, record: PublishedPrimary, named: str) -> tuple[list[Instance], str]:
+        """Return the servers that a request names, their top first; and the ID of their own cluster, empty = none."""
+        snapshot, endpoint = self._state.snapshot, endpoint_in(named)
+        other_id = (endpoint and self._cluster_of_member(snapshot.known_as(endpoint))) or self._cluster_id(named)
+        if other_id == record.cluster_id:
+            if endpoint is None or snapshot.known_as(endpoint) == snapshot.known_as(record.endpoint):
+                raise DeclarationRefused(f"{named} is the cluster itself: name a replica, or another cluster")
+            return declarations.branch_of(self._instance(endpoint), snapshot.members(other_id)), ""
+        merged = self._state.primaries.get(other_id)
+        top = snapshot.at(merged.endpoint) if merged else next(iter(tops_of(snapshot.members(other_id))), None)
+        if top is None:
+            raise DeclarationRefused(f"the primary of {named} is not known: see `primacy topology {named}`")
+        return declarations.branch_of(top, snapshot.members(top.cluster_id)), other_id
+
+    def _name_of(self, named: str, cluster_id: str) -> str:
+        record, cluster = self._state.primaries.get(cluster_id), self._state.snapshot.clusters.get(cluster_id)
+        alias = self._state.alias_of(record) if record is not None else cluster.alias if cluster is not None else ""
+        if not alias or is_endpoint(alias):
+            raise DeclarationRefused(f"{named} has no name: give the standby one with --name")
+        return alias
+
+    async def _change(self, request: ChangeRequest) -> None:
+        change = await self._app.requests.change(request)
+        if not change.state.promoted:
+            raise DeclarationRefused(f"{request.instance} could not be changed: {change.error}")
+
+    async def _attach(self, key: InstanceKey, record: PublishedPrimary, owner: str) -> str:
+        """Let a new member rejoin, unless the controller is quicker; return its state after a moment, as a sentence."""
+        deadline, is_requested = utc_now() + _ATTACHMENT, False
+        while utc_now() < deadline:
+            member = self._state.member_at(record.cluster_id, key)
+            is_idle = self._state.open_record(record.cluster_id) is None
+            if member is not None and member.role is Role.REPLICA:
+                return f"{key} replicates from {record.endpoint}"
+            if member is None or member.role is not Role.LEFT or (is_idle and is_requested):
+                break
+            if is_idle and self._instance(key).cluster_id == record.cluster_id:
+                with suppress(DomainError):  # The record is written; the blockers show what is left to do.
+                    await self._app.requests.start_rejoin(key, "", owner)
+                    is_requested = True
+            await asyncio.sleep(_AGAIN_S)
+        return f"{key} does not replicate from {record.endpoint} yet: `primacy rejoin {key}` shows why"
+
+    async def unset_standby(self, name: str, alias: str, owner: str, *, dry_run: bool) -> Outcome:
+        """Remove the channel of a standby, and split it off. A repetition completes an interrupted request.
+
+        Raises:
+            ObserveOnly, ChangeRefused: The channel could not be removed; the record was not changed.
+        """
+
+        async def detach() -> Outcome:
+            record = self._state.with_subcluster(name)
+            if record is None:
+                raise DeclarationRefused(f"there is no standby {name}: see `primacy standby show CLUSTER`")
+            servers = await self._read(self._idle(record))
+            top = standby_declarations.primary_to_release(record, servers, name)
+            self._require_free(alias, self._id_for(alias), subcluster=name)
+            detached = replace(top, channels=())
+            planned = declarations.split(record, [detached if old is top else old for old in servers], detached, alias)
+            if top.channels and not dry_run:
+                await self._change(ChangeRequest(ChangeKind.RESET_REPLICA, top.key, owner=owner))
+            effects = (
+                *(f"{top.key} no longer replicates from {source}" for source in top.sources),
+                *planned.effects,
+                f"`primacy read-only {top.key} off` makes it writable",
+            )
+            return Outcome("", replace(planned, effects=effects))
+
+        outcome = await self._repeating(detach)
+        assert outcome.declaration.primary is not None
+        if dry_run:
+            return outcome
+        separated = await self.split(outcome.declaration.primary.key, alias, owner, dry_run=False)
+        return replace(separated, declaration=outcome.declaration)
+
+    async def standbys(self, cluster: str) -> tuple[PublishedPrimary, Instance, list[Standby]]:
+        """Return the record of a cluster, its primary, and its standbys, from new readings. It needs no lease."""
+        record, snapshot = self._record(self._state.cluster_or_standby(cluster)), self._node.policies.topology()
+        for names in ([record.active_subcluster], record.standbys):  # What a standby lacks then is really missing.
+            servers = (server for name in names for server in servers_in(record, snapshot, name))
+            readings = await asyncio.gather(*map(self._node.executor.read, servers))
+            snapshot = snapshot.with_instances(readings)
+        primary = instance_of(snapshot, snapshot.known_as(record.endpoint))
+        return record, primary, standbys_of(record, snapshot, counts=True)
 
     async def set_partner(self, cluster: str, endpoint: InstanceKey | None, *, dry_run: bool) -> Outcome:
         async def attempt() -> Outcome:
@@ -331,6 +485,13 @@ class Declarations:
         read = self._node.executor.read
         servers = await asyncio.gather(*map(read, self._state.snapshot.members(record.cluster_id)))
         return [await read(server) if server.writable else server for server in servers]
+
+
+def _subcluster_that_leaves(record: PublishedPrimary, split: Declaration) -> str:
+    """Return the standby of which a split takes all members; empty = none."""
+    leaving = {note.server_uuid for note in split.update.notes}
+    staying = {member.subcluster for member in record.members if member.server_uuid not in leaving}
+    return next((name for name in record.standbys if name not in staying), "")
 
 
 def _find(servers: Sequence[Instance], key: InstanceKey) -> Instance:

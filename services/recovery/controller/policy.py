@@ -17,6 +17,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.registry_gates import Brake, brake_of, remedy_of
+from services.recovery.core.cluster.standbys import subclusters_by_key
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.member import EffectKind
 from services.recovery.core.model.plan import Plan
@@ -103,6 +104,9 @@ class Policies:
         if (entry := self._node_state.primaries.get(cluster_id)) is not None and entry.planned_work.drained:
             drained = (self._node_state.snapshot.known_as(server.endpoint) for server in entry.planned_work.drained)
             policy = replace(policy, drained=frozenset(drained))
+        if entry is not None and entry.subclusters:
+            subclusters = subclusters_by_key(entry, self._node_state.snapshot)
+            policy = replace(policy, subclusters=subclusters, active_subcluster=entry.active_subcluster)
         state = self._node_state.registry.durability.get(cluster_id, policy.remembered)
         if not state.cluster_id and policy.durability is None:
             return policy

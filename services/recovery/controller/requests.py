@@ -27,6 +27,7 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
 from services.recovery.core.cluster.record import resumes_out_of_order
+from services.recovery.core.cluster.standbys import successor_in
 from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.change import (
@@ -120,6 +121,7 @@ class Requests:
         if known is not None:
             return known.recovery, None
         self._node.require_may_act()
+        cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
         epoch = self._require_epoch(cluster, expected.epoch)
         planned = await self.plan_on(cluster, kind, terms, expected)
         if planned.refusal is not None or planned.successor is None:
@@ -130,7 +132,7 @@ class Requests:
             reason = f"the plan has changed: {planned.successor} would be promoted, not {expected.successor}"
             raise PlanRefused(str(planned.failed), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
         primary, of = self._primary_of(cluster)
-        terms = replace(terms, successor=self._target(primary, terms, expected))
+        terms = replace(terms, successor=planned.successor if terms.standby else self._target(primary, terms, expected))
         recovery = requested_recovery(self._node, of, primary, kind, terms, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch), planned
 
@@ -138,6 +140,7 @@ class Requests:
         self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
     ) -> Plan:
         """Return the plan that `start_on` would use; changes nothing."""
+        cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
         self._require_epoch(cluster, expected.epoch)
         primary, _ = self._primary_of(cluster)
         situation = replace(
@@ -148,6 +151,8 @@ class Requests:
             start_replication=terms.start_replication,
             catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
         )
+        if terms.standby:
+            situation = replace(situation, target=successor_in(situation, terms.standby))
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
         return replace(self._dry_run(situation, terms), warning=unbound_warning(primary.key, clients))
 
@@ -161,7 +166,7 @@ class Requests:
     def epoch_of(self, cluster: str) -> int:
         """Return the epoch of a cluster, given its ID, its alias or a member; 0 = it is unknown or not published."""
         try:
-            primary = self._state.primaries.get(self._state.cluster_of(cluster))
+            primary = self._state.primaries.get(self._state.cluster_or_standby(cluster))
         except ClusterUnknown:
             return 0
         return 0 if primary is None else primary.epoch
@@ -418,7 +423,7 @@ class Requests:
         if not plan.cluster_id:
             raise InstanceUnknown(str(plan.instance))
         record = self._state.open_record(plan.cluster_id)
-        if record is not None and record.recovery.kind is not RecoveryKind.RECONCILE:
+        if record is not None and not record.recovery.kind.reconciles:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
         for key in sorted({step.instance for step in plan.steps if step.instance}):
             self._policies.require(plan.cluster_id, key)

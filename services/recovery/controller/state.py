@@ -25,7 +25,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import ClusterUnknown
+from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate, renewed
@@ -225,10 +225,31 @@ class NodeState:
         self.changed_times.update(dict.fromkeys(changed, end_time))
 
     def is_named(self, alias: str, *, other_than: str) -> bool:
-        """Return whether another cluster has an alias, by the registry or the directory."""
+        """Return whether another cluster has an alias, by the registry, the directory or a subcluster."""
+        if (holder := self.with_subcluster(alias)) is not None:
+            return holder.cluster_id != other_than
         names = {key: primary.alias for key, primary in self.primaries.items()}
         names |= {key: entry.alias for key, entry in self.registry.names.items()}
         return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
+
+    def alias_of(self, record: PublishedPrimary) -> str:
+        """Return the present alias of a cluster, which may be newer than that of its record."""
+        named, cluster = self.registry.names.get(record.cluster_id), self.snapshot.clusters.get(record.cluster_id)
+        if named is not None:
+            return named.alias
+        return self.lasting_alias(record.cluster_id, cluster.alias) if cluster is not None else record.alias
+
+    def with_subcluster(self, name: str) -> PublishedPrimary | None:
+        """Return the record that has a subcluster with this name."""
+        return next((record for record in self.primaries.values() if name in record.subclusters), None)
+
+    def cluster_or_standby(self, name: str) -> str:
+        """Return the ID of a cluster like `cluster_of`, or given the name of one of its standbys.
+
+        Only for requests that cannot be mistaken: `primacy failover dr` must not replace the primary that `dr` follows.
+        """
+        holder = self.with_subcluster(name)
+        return self.cluster_of(name) if holder is None else holder.cluster_id
 
     def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
         """Apply new directory entries, all of them if `first`; an older one never replaces a newer one."""
@@ -340,6 +361,10 @@ class NodeState:
         aliases = {record.recovery.cluster_alias: record.recovery.cluster_id for record in self.records.values()}
         aliases.update({cluster.alias: cluster.cluster_id for cluster in self.snapshot.clusters.values()})
         known = {record.recovery.cluster_id for record in self.records.values()}
+        if (holder := self.with_subcluster(name)) is not None:
+            if name in (holder.active_subcluster, self.alias_of(holder)):
+                return holder.cluster_id
+            raise InvalidField("cluster", f"{name} is a standby of {self.alias_of(holder)}: name that cluster")
         if name in aliases:
             return aliases[name]
         cluster_id = name if name in known else cluster_of_member(name, self.snapshot.instances)
@@ -448,4 +473,12 @@ def _age(record: Record) -> tuple[datetime, str]:
 
 def _announced(primary: PublishedPrimary) -> object:
     """Return the part of a record that publishers announce; a change of members alone must not wake them."""
-    return primary.alias, primary.endpoint, primary.server_uuid, primary.epoch, primary.log_index, primary.drain
+    return (
+        primary.alias,
+        primary.endpoint,
+        primary.server_uuid,
+        primary.epoch,
+        primary.log_index,
+        primary.drain,
+        primary.subclusters,
+    )

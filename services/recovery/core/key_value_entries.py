@@ -160,15 +160,15 @@ def announcements(
 
 
 def _aliases(primary: PublishedPrimary, cluster: Cluster | None) -> tuple[str, ...]:
-    """Return the current alias of a cluster, then its former ones, without duplicates.
+    """Return the current alias of a cluster, then its former ones and its subclusters, without duplicates.
 
     An alias that is the endpoint of a server changes with the primary, so clients cannot use it: the directory's is
     used.
     """
     if cluster is None or is_endpoint(cluster.alias):
-        return (primary.alias,)
+        return tuple(dict.fromkeys((primary.alias, *primary.subclusters)))
     present = cluster.alias or primary.alias
-    return tuple(dict.fromkeys((present, primary.alias, *cluster.former_aliases)))
+    return tuple(dict.fromkeys((present, primary.alias, *cluster.former_aliases, *primary.subclusters)))
 
 
 def _announcement(alias: str, primary: PublishedPrimary) -> Announcement:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
@@ -28,6 +28,8 @@ class PlanningPolicy(Policy):
         waits_in_doubt: When a fence of those recoveries may have ended the wait of a server for acknowledgements.
         upstreams, partner: What operators have declared in the record of the cluster.
         drained: The servers that are out of service.
+        subclusters: The subcluster of each member; empty: the cluster has no standby.
+        active_subcluster: The only one of which members may be promoted.
     """
 
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
@@ -38,6 +40,30 @@ class PlanningPolicy(Policy):
     upstreams: tuple[Upstream, ...] = ()
     partner: str = ""
     drained: frozenset[InstanceKey] = frozenset()
+    subclusters: Mapping[InstanceKey, str] = field(default_factory=dict)
+    active_subcluster: str = ""
+
+    def standby_of(self, key: InstanceKey | None) -> str:
+        """Return the standby that a server belongs to; empty = none."""
+        name = "" if key is None else self.subclusters.get(key, "")
+        return "" if name == self.active_subcluster else name
+
+    def within_subcluster_of(self, key: InstanceKey) -> PlanningPolicy:
+        """Return the policy for a choice among the members of the subcluster of a server."""
+        return replace(self, active_subcluster=standby) if (standby := self.standby_of(key)) else self
+
+    def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> PlanningPolicy:
+        """Return the policy for the promotion of a server that an operator has named, or has promoted by hand.
+
+        Only this lifts the ban on a standby, and with it the limits on the site. An automatic recovery merely adopts
+        the server, so it may promote no other member of the standby instead.
+        """
+        if successor is None or not self.standby_of(successor):
+            return self
+        anywhere = replace(self, prevent_cross_data_center=False, prevent_cross_region=False)
+        if automatic:
+            return replace(anywhere, subclusters={**self.subclusters, successor: self.active_subcluster})
+        return anywhere.within_subcluster_of(successor)
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""
@@ -47,6 +73,8 @@ class PlanningPolicy(Policy):
         """Return why an instance is never promoted; empty if it may be."""
         if instance.key in self.hands_off:
             return self.hands_off[instance.key]
+        if standby := self.standby_of(instance.key):
+            return f"it belongs to {standby}, not to {self.active_subcluster}"
         if instance.promotion_rule is PromotionRule.MUST_NOT:
             return "its promotion rule is must-not"
         item = self.ignores(instance.key)

@@ -37,7 +37,7 @@ from services.recovery.core.commands import (
     StepResult,
 )
 from services.recovery.core.model.errors import GivenUp
-from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
     Operations,
@@ -311,7 +311,7 @@ _LAST_CHECK: Final = timedelta(seconds=2)
 
 def preflight(work: AnyWork) -> StepResult:
     """Check the requirements of a switchover on a server, or read its configuration; changes nothing."""
-    if work.command.recovery.kind is RecoveryKind.RECONCILE:
+    if work.command.recovery.kind.reconciles:
         return work.done("read", reading=work.session.read_configuration(work.read()))
     state = work.session.read_settings(work.read())
     if lacking := work.session.missing_privileges():

@@ -18,12 +18,14 @@ import msgspec
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import cluster_pb2, consensus_pb2, journal_pb2, lease_pb2, primary_pb2, registry_pb2
+from primacy.recovery.v1 import cluster_pb2 as declarations_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.cluster.record import effects_of
+from services.recovery.core.cluster.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import (
@@ -288,9 +290,10 @@ _primary_from_proto = mapping(
     PublishedPrimary,
     primary_pb2.Primary,
     names=dict.fromkeys(
-        ("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work", "effects"), ""
+        ("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work", "effects", "merged_into"),
+        "",
     ),
-    without=("published_alias", "host", "port"),
+    without=("published_alias", "host", "port", "subclusters"),
 )[1]
 _OPAQUE: Final = ("failed_kind", "acknowledged", "errant")
 """The fields of a member that consensus stores without knowing their types."""
@@ -372,6 +375,7 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
         effects=tuple(map(_effect_from_proto, message.effects)),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         partner=message.partner,
+        merged_into=message.merged_into,
         upstreams=tuple(map(upstream_from_proto, message.upstreams)),
         planned_work=_planned_work_from_proto(message.planned_work),
         forgotten=frozenset(server.server_uuid for server in message.forgotten),
@@ -386,6 +390,9 @@ def member_from_proto(message: cluster_pb2.ClusterMember) -> Member:
         acknowledged=_acknowledged_from_proto(pb.Acknowledged.FromString(acknowledged)) if acknowledged else None,
         errant=_errant_from_proto(pb.ExtraTransactions.FromString(errant)) if errant else None,
     )
+
+
+standby_to_proto = mapping(Standby, declarations_pb2.Standby)[0]
 
 
 def upstreams_to_proto(upstreams: Iterable[Upstream] | None) -> journal_pb2.UpstreamList | None:

@@ -51,7 +51,10 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
         catch_up_timeout=timeout_from_proto(request),
         reason=words_from_request(request.reason, "reason"),
         skip_hooks=request.skip_hooks,
+        standby=words_from_request(request.standby, "standby"),
     )
+    if terms.standby and terms.successor is not None:
+        raise InvalidField("standby", "cannot be given together with a successor")
     if isinstance(request, pb.StartFailoverRequest):
         return terms
     starts = request.start_replication or not request.HasField("start_replication")

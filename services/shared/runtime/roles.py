@@ -66,7 +66,8 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     },
     "primacy.recovery.v1.ClusterService": {
         _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers"
-        " AcceptUpstream RemoveUpstream",
+        " AcceptUpstream RemoveUpstream SetStandby UnsetStandby",
+        _V: "GetStandbys",
     },
     "primacy.recovery.v1.PlannedWorkService": {
         _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill",

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "a06cfde0fd7c08dc3b3ce3dd301bc49f"
+DIGEST = "07e318bef6ae84b6943289f59305b4dd"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -121,6 +121,7 @@ def change_of(server: Instance, *operations: Any) -> Recovery:
 
 
 PROMOTED = replica("a", read_only=False, super_read_only=False, channels=())
+WITH_HEARTBEAT = replace(live("b").channels[0], heartbeat_period=timedelta(seconds=1))
 SCENARIOS = [
     (recovery_of(RecoveryKind.DEAD_PRIMARY), [primary(), replica("a"), replica("b", 90, read_only=False)]),
     (recovery_of(RecoveryKind.DEAD_PRIMARY), [primary(), PROMOTED, replica("b")]),
@@ -144,6 +145,10 @@ SCENARIOS = [
             primary(reading=READ, semi_sync=replace(SEMI_SYNC, clients=0)),
             live("a", semi_sync=replace(ACKER, replica_enabled=False)),
         ],
+    ),
+    (
+        recovery_of(RecoveryKind.STANDBY, failed=key("b"), successor=key("a")),
+        [primary(reading=READ), live("a"), replace(live("b"), channels=(WITH_HEARTBEAT,))],
     ),
     (recovery_of(RecoveryKind.RECONNECT), [primary(), live("a")]),
     (change_of(live("a"), StopReplica()), [primary(reading=READ), live("a")]),

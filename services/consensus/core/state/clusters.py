@@ -1,7 +1,8 @@
 """The record of each cluster: its members with their roles, its pause, its co-primary. Pure.
 
 Recovery decides about roles, and writes them as notes. The rules here are those that must hold whatever it writes: a
-server belongs to one record, and the role `PRIMARY` follows the directory. A record is never deleted.
+server belongs to one record, the role `PRIMARY` follows the directory, and a member keeps its subcluster until a note
+names another one. A record is never deleted.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         drain: Removed by a new primary and by the end of its recovery; it may have expired before.
         upstreams: Each a serialized `Upstream`, which only recovery and discovery interpret.
         planned_work: A serialized `PlannedWork`, which no rule of consensus reads.
+        merged_into: The cluster that has taken its members as a standby, until it is published again; empty = none.
     """
 
     cluster_id: str
@@ -77,17 +79,30 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     upstreams: tuple[bytes, ...] = ()
     planned_work: bytes = b""
     effects: tuple[ServerEffect, ...] = ()
+    merged_into: str = ""
 
     @property
     def primary_uuid(self) -> str:
         return next((member.server_uuid for member in self.members if member.role is Role.PRIMARY), "")
+
+    @property
+    def subclusters(self) -> dict[str, list[ClusterMember]]:
+        """The members of each subcluster, by name; empty: the cluster has no standby."""
+        names = sorted({member.subcluster for member in self.members} - {""})
+        return {name: [member for member in self.members if member.subcluster == name] for name in names}
 
     def to_row(self) -> Row:
         return self.cluster_id, msgspec.msgpack.encode(self)
 
     def restored(self) -> ClusterRecord:
         """Return what remains of the record in an outdated copy of the state."""
-        members = tuple(member for member in self.members if member.role in _KEPT_BY_RESTORE)
+        members = tuple(
+            member
+            if member.role in _KEPT_BY_RESTORE
+            else ClusterMember(member.server_uuid, member.endpoint, Role.LEFT, subcluster=member.subcluster)
+            for member in self.members
+            if member.role in _KEPT_BY_RESTORE or member.subcluster  # No reading shows that a server is a standby.
+        )
         return replace(self, members=members, drain=None)
 
 
@@ -107,6 +122,15 @@ class ClusterRecords:
 
     def all(self) -> tuple[ClusterRecord, ...]:
         return tuple(self._records.values())
+
+    def with_member(self, server_uuid: str) -> ClusterRecord:
+        """Return the record that has a server; an empty one if there is none."""
+        return self.get(self._cluster_ids.get(server_uuid, ""))
+
+    def with_subcluster(self, name: str) -> str:
+        """Return the id of the cluster that has a subcluster with this name; empty = none."""
+        records = (record for record in self._records.values() if name in record.subclusters)
+        return next((record.cluster_id for record in records), "")
 
     def changed_since(self, log_index: int) -> Sequence[str]:
         """Return the ids of the clusters whose record changed after a log index; all, if that is not known."""
@@ -167,7 +191,14 @@ class ClusterRecords:
             upstreams=record.upstreams if command.upstreams is UNSET else command.upstreams,
             planned_work=record.planned_work if command.planned_work is UNSET else command.planned_work,
         )
-        return self._store(index, self._with_notes(_without(record, ended), command.notes))
+        merged = self._merge(index, command.merged_cluster_id, record.cluster_id)
+        return *merged, *self._store(index, self._with_notes(_without(record, ended), command.notes))
+
+    def _merge(self, index: int, cluster_id: str, into: str) -> tuple[Change, ...]:
+        """Empty the record of a cluster, so that even its primary can join another one."""
+        if cluster_id == into or cluster_id not in self._records:
+            return ()
+        return (self._put(index, ClusterRecord(cluster_id, self._records[cluster_id].version, merged_into=into)),)
 
     def publish(
         self, index: int, cluster_id: str, primary: ClusterMember, notes: Sequence[ClusterMember], *, new_epoch: bool
@@ -180,11 +211,11 @@ class ClusterRecords:
         elif new_epoch or self._may_note(cluster_id, primary.server_uuid):
             members = {uuid: _after_publication(member) for uuid, member in members.items()}
             if primary.server_uuid:
-                position = members.get(primary.server_uuid, primary).position
-                members[primary.server_uuid] = replace(primary, position=position)
+                known = members.get(primary.server_uuid, primary)
+                members[primary.server_uuid] = replace(primary, position=known.position, subcluster=known.subcluster)
             if record.partner == primary.server_uuid:
                 record = replace(record, partner=record.primary_uuid)
-        record = self._with_notes(replace(record, members=tuple(members.values())), notes)
+        record = self._with_notes(replace(record, members=tuple(members.values()), merged_into=""), notes)
         return self._store(index, replace(record, drain=None) if new_epoch else record, always=new_epoch)
 
     def _may_note(self, cluster_id: str, server_uuid: str) -> bool:
@@ -195,7 +226,8 @@ class ClusterRecords:
     def _with_notes(self, record: ClusterRecord, notes: Sequence[ClusterMember]) -> ClusterRecord:
         """Return a record with notes, which neither give nor take the role `PRIMARY`, also in another cluster."""
         members, primary_uuid = {member.server_uuid: member for member in record.members}, record.primary_uuid
-        for note in notes:
+        for given in notes:
+            note = replace(given, subcluster=given.subcluster or members.get(given.server_uuid, given).subcluster)
             if note.server_uuid == primary_uuid != "":
                 members[primary_uuid] = replace(note, role=Role.PRIMARY, endpoint=members[primary_uuid].endpoint)
             elif note.role is not Role.PRIMARY and self._may_note(record.cluster_id, note.server_uuid):
@@ -217,6 +249,8 @@ class ClusterRecords:
         return tuple(self._put(index, record) for record in changed)
 
     def _put(self, index: int, record: ClusterRecord) -> Change:
+        if len(record.subclusters) == 1:  # Its last standby has left.
+            record = replace(record, members=tuple(replace(member, subcluster="") for member in record.members))
         for member in self.get(record.cluster_id).members:
             del self._cluster_ids[member.server_uuid]
         self._cluster_ids.update((member.server_uuid, record.cluster_id) for member in record.members)

@@ -211,6 +211,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     failed_kind: str = ""
     acknowledged: bytes = b""
     errant: bytes = b""
+    subcluster: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):
@@ -234,6 +235,7 @@ class UpdateCluster(LogCommand, frozen=True):
     partner: str | UnsetType = UNSET
     upstreams: tuple[bytes, ...] | UnsetType = UNSET
     planned_work: bytes | UnsetType = UNSET
+    merged_cluster_id: str = ""
 
 
 class RegisterRecovery(LogCommand, frozen=True):

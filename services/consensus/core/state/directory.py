@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from services.consensus.core.state.commands import PublishPrimary
 from services.consensus.core.state.rows import PRIMARIES, RESTORES, Change, ChangeIndex, Record, Row, RowsOf, Value, put
@@ -115,9 +115,17 @@ class PrimaryDirectory:
         return tuple(sorted(self._primaries.values(), key=lambda primary: (primary.alias, primary.cluster_id)))
 
     def note_change(self, cluster_id: str, index: int) -> None:
-        """Record that a cluster was renamed, or that its drain began or ended: both change the reported entry."""
+        """Record that the name, the drain or the subclusters of a cluster have changed in the reported entry."""
         if cluster_id in self._primaries:
             self._changes.note(cluster_id, index)
+
+    def rewrite(self, cluster_id: str, index: int) -> tuple[Change, ...]:
+        """Give an entry a new log index, because it takes over a name: clients keep the entry with the higher one."""
+        if cluster_id not in self._primaries:
+            return ()
+        primary = self._primaries[cluster_id] = replace(self._primaries[cluster_id], log_index=index)
+        self._changes.note(cluster_id, index)
+        return (put(PRIMARIES, primary.to_row()),)
 
     def changed_since(self, log_index: int) -> Sequence[PublishedPrimary]:
         """Return the primaries whose reported entry changed after a log index; all, if that is not known."""

@@ -196,8 +196,16 @@ class Machine:
         return 0 if lease is None else lease.fencing_token
 
     def find_primary(self, cluster: str) -> PublishedPrimary | None:
-        """Return the primary of a cluster by id, registered alias, or the alias it was published with."""
-        return self.directory.find(self.registry.cluster_named(cluster) or cluster)
+        """Return the primary of a cluster by id, registered alias, the alias it was published with, or a subcluster.
+
+        A standby has no entry of its own: its name and its former id lead to the primary that it follows.
+        """
+        primary = self.directory.find(self.registry.cluster_named(cluster) or cluster)
+        if primary is not None and not self.clusters.get(primary.cluster_id).merged_into:
+            return primary
+        merged_into = "" if primary is None else self.clusters.get(primary.cluster_id).merged_into
+        primary = self.directory.get(self.clusters.with_subcluster(cluster) or merged_into)
+        return None if primary is None or self.clusters.get(primary.cluster_id).merged_into else primary
 
     def _begin(self, index: int, term: int, now_ms: int) -> tuple[Change, ...]:
         # The leases of a former leader end before anything else happens in the new term (F1); so do expired items.
@@ -276,18 +284,32 @@ class Machine:
             case AdoptRecovery():
                 return self.journal.adopt(index, command)
             case UpdateCluster():
-                version = self.clusters.get(command.cluster_id).version
-                return self.clusters.update(index, now_ms, command), version
+                return self._update_cluster(index, now_ms, command)
         # A refused or repeated write changes no rows, and must not change a role either.
         if changes and (recovery := self.journal.get(command.recovery_id)) is not None:
             changes += self.clusters.note(index, recovery.cluster_id, command.notes)
             if not isinstance(command, CloseRecovery):
                 changes += self.clusters.note_effects(index, now_ms, recovery.cluster_id, command.steps)
+            if command.notes and self.clusters.get(recovery.cluster_id).subclusters:  # It may have a new member.
+                self.directory.note_change(recovery.cluster_id, index)
             if not recovery.is_open:
                 changes += self._drain(index, now_ms, recovery.cluster_id, 0)
             elif isinstance(command, RecordSteps) and command.drain_ms is not None:
                 changes += self._drain(index, now_ms, recovery.cluster_id, command.drain_ms)
         return changes, result
+
+    def _update_cluster(self, index: int, now_ms: int, command: UpdateCluster) -> tuple[tuple[Change, ...], int]:
+        """Change a record, and return its version before; 0 if the cluster to merge has an open recovery."""
+        before, merged = self.clusters.get(command.cluster_id), command.merged_cluster_id
+        if merged and any(recovery.is_open and recovery.cluster_id == merged for recovery in self.journal.all()):
+            return (), 0
+        changes = self.clusters.update(index, now_ms, command)
+        if changes and merged:
+            self.directory.note_change(merged, index)
+            changes += self.directory.rewrite(command.cluster_id, index)
+        elif changes and (before.subclusters or self.clusters.get(command.cluster_id).subclusters):
+            self.directory.note_change(command.cluster_id, index)
+        return changes, before.version
 
     def _drain(self, index: int, now_ms: int, cluster_id: str, length_ms: int) -> tuple[Change, ...]:
         changes = self.clusters.drain(index, now_ms, cluster_id, length_ms)
@@ -323,7 +345,11 @@ class Machine:
         if not is_same_server(primary, command):
             return (), primary
         member = ClusterMember(command.server_uuid, str(InstanceKey(command.host, command.port)), Role.PRIMARY)
+        affected = [self.clusters.with_member(member.server_uuid), self.clusters.get(command.cluster_id)]
         roles = self.clusters.publish(index, command.cluster_id, member, command.notes, new_epoch=bool(changes))
+        for before in affected if roles else ():
+            if before.subclusters or before.merged_into:
+                self.directory.note_change(before.cluster_id, index)
         if not changes:
             return roles, primary
         successor = self.journal.note_successor(index, command.recovery_id, f"{command.host}:{command.port}")

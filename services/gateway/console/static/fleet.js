@@ -202,6 +202,7 @@ const KINDS = {
   dead_intermediate: 'Replicas moved from a dead source',
   dead_group_member: 'Replicas moved from a dead group member',
   reconcile: 'Durability settings applied',
+  standby: 'Standby rearranged',
   reconnect: 'Replicas reconnected',
   topology_change: 'Topology change',
 };

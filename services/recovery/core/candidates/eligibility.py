@@ -65,6 +65,8 @@ def why_banned(replica: Instance, policy: PlanningPolicy) -> Veto | None:
     reason = policy.banned(replica)
     if not reason:
         return None
+    if policy.standby_of(replica.key):
+        return Refusal.STANDBY, reason
     by_rule = replica.promotion_rule is PromotionRule.MUST_NOT
     return Refusal.MUST_NOT if by_rule else Refusal.IGNORED_HOST, reason
 

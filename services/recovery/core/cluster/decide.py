@@ -18,6 +18,7 @@ from services.recovery.core.cluster.directory import importing_writer, sole_writ
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.members import ClusterState, Members, Server
 from services.recovery.core.cluster.record import resumes_out_of_order
+from services.recovery.core.cluster.standbys import standby_calls
 from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.durability import awaited_servers
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -176,6 +177,7 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
         yield from _returns(members, primary)
         if members.state.is_drifting:
             yield members.action(Row.DRIFT, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy")
+        yield from standby_calls(members, primary)
 
 
 def _fences(members: Members, primary: Server) -> Iterator[Action]:

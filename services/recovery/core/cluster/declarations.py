@@ -144,9 +144,7 @@ def split(record: PublishedPrimary, servers: Sequence[Instance], server: Instanc
         raise DeclarationRefused(
             f"{server.key} has the source {server.sources[0]}; remove it with `primacy replication reset {server.key}`"
         )
-    branch = [server]
-    for source in branch:
-        branch += [other for other in servers if source.key in other.sources and other not in branch]
+    branch = branch_of(server, servers)
     if any(member.server_uuid == record.server_uuid for member in branch):
         raise DeclarationRefused(f"the primary {record.endpoint} replicates from {server.key}")
     notes = [_as_primary(server)]
@@ -160,9 +158,21 @@ def split(record: PublishedPrimary, servers: Sequence[Instance], server: Instanc
     return Declaration(tuple(effects), RecordUpdate(notes=tuple(notes)), server)
 
 
+def branch_of(top: Instance, servers: Sequence[Instance]) -> list[Instance]:
+    """Return a server and all that are below it, the nearest first."""
+    branch = [top]
+    for source in branch:
+        branch += [other for other in servers if source.key in other.sources and other not in branch]
+    return branch
+
+
 def partnership(record: PublishedPrimary, servers: Sequence[Instance], partner: Instance | None) -> Declaration:
     if partner is None:
         return Declaration((f"{record.endpoint} has no co-primary",), RecordUpdate(partner=""))
+    if record.subclusters:
+        raise DeclarationRefused(
+            f"a cluster with a standby has no co-primary: see `primacy standby show {partner.key}`"
+        )
     member = record.member(partner.server_uuid)
     primaries = {server.key for server in servers if server.server_uuid == record.server_uuid}
     if member is None or member.role is not Role.REPLICA or primaries.isdisjoint(partner.sources):

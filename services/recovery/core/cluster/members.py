@@ -23,7 +23,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import common, executed, received, without
 from services.recovery.core.safety.no_avoidable_loss import abandoned
-from services.recovery.core.situation import Situation
+from services.recovery.core.situation import Situation, sources_above
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, parse_gtid_set
 from services.shared.registry.policy import Policy
@@ -44,6 +44,7 @@ _CODES: Final = {
     RecoveryKind.REBUILD: "NeedsRebuild",
     RecoveryKind.RECONCILE: "DurabilityReduced",
     RecoveryKind.UPSTREAM: "UpstreamNotRunning",
+    RecoveryKind.STANDBY: "StandbyMisplaced",
 }
 _CODES_OF_WAITS: Final = {
     Row.TWO_WRITERS: "SeveralPrimaries",
@@ -482,6 +483,9 @@ class Members:
             uuid = instance.server_uuid
             if uuid and uuid not in self._servers and (role := self._role_of_new(instance, record)) is not None:
                 self._servers[uuid] = self._server(Member(uuid, instance.key, role))
+        for server in self._servers.values() if record.subclusters else ():
+            if not server.member.subcluster:
+                server.member = replace(server.member, subcluster=self._subcluster_of_new(server, record))
         present = {server.key for server in self._servers.values() if server.instance is not None}
         for uuid, server in list(self._servers.items()):
             if server is not self.primary and server.instance is None and server.key in present:
@@ -489,6 +493,20 @@ class Members:
                 self.removed.append(uuid)
             elif server is not self.primary and server.reading is not None:
                 server.member = replace(server.member, endpoint=server.key)
+
+    def _subcluster_of_new(self, server: Server, record: PublishedPrimary) -> str:
+        """Return the subcluster of its predecessor at its address, else of its source, else of its site."""
+        known = [other for other in self._servers.values() if other.member.subcluster]
+        above = sources_above(self.state.snapshot, server.key)
+        site = server.instance.data_center if server.instance is not None else ""
+        for neighbours in (
+            [other for other in known if other.key == server.key],
+            [other for other in known if other.key in above and other is not self.primary],
+            [other for other in known if other.instance is not None and site and other.instance.data_center == site],
+        ):
+            if len(names := {other.member.subcluster for other in neighbours}) == 1:
+                return names.pop()
+        return record.active_subcluster
 
     def _role_of_new(self, instance: Instance, record: PublishedPrimary) -> Role | None:
         if (unread := self._servers.get(unread_identity(instance.key))) is not None:

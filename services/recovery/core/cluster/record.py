@@ -32,6 +32,7 @@ _PAUSES: Final = {
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
     RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
+    RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
 }
 """The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""

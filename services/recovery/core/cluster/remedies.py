@@ -131,6 +131,18 @@ def _of_other_writer(members: Members, action: Action) -> str:
     return "decide which server is the primary, and make the others read-only"
 
 
+def _of_standby(members: Members, action: Action, plan: Plan) -> str:
+    """Return the remedy for a failover for which only a standby is left; empty for any other refusal."""
+    banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
+    standby = next((server.member.subcluster for server in members.responding() if server.key in banned), "")
+    if not standby or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
+        return ""
+    return (
+        f"start {action.server} with its data, or one of its replicas;"
+        f" or `primacy failover {action.server} --to {standby}` promotes the standby, and states the loss"
+    )
+
+
 def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
     reason = plan.refusal_reason
@@ -145,6 +157,8 @@ def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.state.policy, action))
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
+    if remedy := _of_standby(members, action, plan):
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
     if plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, "enable it in the policy (`primacy policy show`); or recover by hand")
     if action.kind is not None and action.kind.attaches:

@@ -64,6 +64,7 @@ from services.recovery.core.procedures.rejoin import rejoin
 from services.recovery.core.procedures.relocate import relocate
 from services.recovery.core.procedures.reopen import reopen
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
+from services.recovery.core.procedures.standby import move_for_standby
 from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.procedures.upstream import reconcile_upstreams
@@ -90,10 +91,20 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.RESTARTED_PRIMARY: reopen,
     RecoveryKind.RECONCILE: reconcile,
     RecoveryKind.UPSTREAM: reconcile_upstreams,
+    RecoveryKind.STANDBY: move_for_standby,
     RecoveryKind.RECONNECT: reconnect,
     RecoveryKind.TOPOLOGY_CHANGE: change_topology,
 }
-_CANCELLABLE: Final = (reconcile, reconcile_upstreams, failover, switchover, rejoin, rebuild, change_topology)
+_CANCELLABLE: Final = (
+    reconcile,
+    reconcile_upstreams,
+    move_for_standby,
+    failover,
+    switchover,
+    rejoin,
+    rebuild,
+    change_topology,
+)
 
 HOLDS: Final = {
     StepKind.FENCE: timedelta(seconds=5),

@@ -141,6 +141,7 @@ class PublishedPrimary:
         members: Including the primary, by endpoint.
         partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
         forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
+        merged_into: The cluster of which this one has become a standby; empty = none.
     """
 
     cluster_id: str
@@ -161,14 +162,29 @@ class PublishedPrimary:
     upstreams: tuple[Upstream, ...] = ()
     planned_work: PlannedWork = field(default_factory=PlannedWork)
     effects: tuple[ServerEffect, ...] = ()
+    merged_into: str = ""
 
     def member(self, server_uuid: str) -> Member | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)
 
     @property
     def is_forgotten(self) -> bool:
-        """Whether an operator has forgotten the whole cluster, which then counts as not published."""
-        return self.server_uuid in self.forgotten and not self.members
+        """Whether an operator has forgotten the whole cluster or made it a standby; it counts as not published."""
+        return bool(self.merged_into) or (self.server_uuid in self.forgotten and not self.members)
+
+    @property
+    def subclusters(self) -> list[str]:
+        """The names of its subclusters, sorted; empty: it has no standby."""
+        return sorted({member.subcluster for member in self.members} - {""})
+
+    @property
+    def active_subcluster(self) -> str:
+        """The subcluster that has the primary. Every other one is a standby."""
+        return next((member.subcluster for member in self.members if member.server_uuid == self.server_uuid), "")
+
+    @property
+    def standbys(self) -> list[str]:
+        return [name for name in self.subclusters if name != self.active_subcluster]
 
     def is_draining(self, now: datetime) -> bool:
         return self.drain is not None and now < self.drain.end_time

@@ -45,6 +45,7 @@ class Member:
         acknowledged: What it can have acknowledged as the primary, by the failover that replaced it; None = not known.
         errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
             member becomes the primary or a replica.
+        subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
     """
 
     server_uuid: str
@@ -57,6 +58,7 @@ class Member:
     failed_kind: RecoveryKind | None = None
     acknowledged: AcknowledgedTransactions | None = None
     errant: ExtraTransactions | None = None
+    subcluster: str = ""
 
     @property
     def had(self) -> str:
@@ -108,3 +110,4 @@ class RecordUpdate:
     partner: str | None = None
     upstreams: tuple[Upstream, ...] | None = None
     planned_work: PlannedWork | None = None
+    merged_cluster_id: str = ""

@@ -40,6 +40,7 @@ class Refusal(enum.Enum):
     LOSS = "loss"
     NOT_REPLICATING = "not_replicating"
     FILTERS_DIFFER = "filters_differ"
+    STANDBY = "standby"
 
     @property
     def is_veto(self) -> bool:

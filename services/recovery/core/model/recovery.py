@@ -102,6 +102,7 @@ class Terms:
     catch_up_timeout: timedelta | None = None
     reason: str = ""
     skip_hooks: bool = False
+    standby: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -164,6 +164,7 @@ class RecoveryKind(enum.Enum):
     TOPOLOGY_CHANGE = "topology_change"
     RECONCILE = "reconcile"
     UPSTREAM = "upstream"
+    STANDBY = "standby"
     READ_ONLY_PRIMARY = "read_only_primary"
     RESTARTED_PRIMARY = "restarted_primary"
     REJOIN = "rejoin"
@@ -187,7 +188,7 @@ class RecoveryKind(enum.Enum):
     @property
     def reconciles(self) -> bool:
         """Whether it gives servers their desired state; it is safe to cancel at any step."""
-        return self in (RecoveryKind.RECONCILE, RecoveryKind.UPSTREAM)
+        return self in (RecoveryKind.RECONCILE, RecoveryKind.UPSTREAM, RecoveryKind.STANDBY)
 
     @property
     def concerns_replicas(self) -> bool:
@@ -196,6 +197,7 @@ class RecoveryKind(enum.Enum):
             RecoveryKind.READ_ONLY_PRIMARY,
             RecoveryKind.RECONCILE,
             RecoveryKind.UPSTREAM,
+            RecoveryKind.STANDBY,
             RecoveryKind.REJOIN,
             RecoveryKind.REBUILD,
             RecoveryKind.TOPOLOGY_CHANGE,

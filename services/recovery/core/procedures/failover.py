@@ -460,6 +460,7 @@ def _no_candidate(situation: Situation, choice: Choice) -> Plan:
         "; ".join(f"{candidate.instance}: {candidate.reason}" for candidate in candidates) or "it has no known replica"
     )
     hints = _hint_at_refused(situation, candidates) + _hint_at_descendants(situation)
+    hints += _hint_at_standby(situation, candidates)
     reason = f"no replica may be promoted ({reasons}){hints}"
     return refused(situation, candidates, PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
 
@@ -470,6 +471,14 @@ def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandida
     if not left or situation.is_forced:
         return ""
     return f"; `primacy failover` promotes {left} anyway; its replication from other sources then stops"
+
+
+def _hint_at_standby(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
+    """Return how to promote a standby that responds, as an addition to a reason; empty = there is none."""
+    banned = (candidate.instance for candidate in candidates if candidate.refusal is Refusal.STANDBY)
+    if situation.target is not None or not (standby := situation.policy.standby_of(next(banned, None))):
+        return ""
+    return f"; a standby is promoted only by request: `primacy failover {situation.failed} --to {standby}`"
 
 
 def _hint_at_descendants(situation: Situation) -> str:

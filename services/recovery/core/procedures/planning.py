@@ -14,6 +14,7 @@ from services.recovery.core.procedures.reconnect import plan_reconnect
 from services.recovery.core.procedures.rejoin import plan_rejoin
 from services.recovery.core.procedures.relocate import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.procedures.reopen import plan_writable
+from services.recovery.core.procedures.standby import plan_standby_move
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.procedures.upstream import plan_upstreams
 from services.recovery.core.situation import Situation
@@ -25,6 +26,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_GROUP_MEMBER: plan_group_member,
     RecoveryKind.RECONCILE: plan_reconcile,
     RecoveryKind.UPSTREAM: plan_upstreams,
+    RecoveryKind.STANDBY: plan_standby_move,
     RecoveryKind.READ_ONLY_PRIMARY: plan_writable,
     RecoveryKind.RESTARTED_PRIMARY: plan_writable,
     RecoveryKind.REJOIN: plan_rejoin,

@@ -167,6 +167,7 @@ def plan_moves(
 
 def plan_intermediate(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead intermediate primary, as if it were dead now."""
+    situation = replace(situation, policy=situation.policy.within_subcluster_of(situation.failed))
     failed = situation.primary
     above = _healthy_above(situation)
     siblings = _siblings(situation)

@@ -42,6 +42,7 @@ from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 NO_LOSS = Loss(
     LossState.PROVEN_NONE,
@@ -267,6 +268,7 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
         named = tuple(replica for replica in replicas if replica.key == situation.target)
         reason = why_no_target(situation, situation.target)
         return named, None if named else (PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
+    replicas = tuple(replica for replica in replicas if not situation.policy.standby_of(replica.key)) or replicas
     if len(replicas) == 1:
         return replicas, None
     if not situation.any_target:
@@ -286,6 +288,8 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
 
 def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
     banned = why_banned(target, situation.policy)
+    if standby := situation.policy.standby_of(target.key):
+        return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} belongs to a standby: name it, with --to {standby}"
     if banned is not None:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is never promoted: {banned[1]}"
     if target.key in situation.policy.drained:
@@ -360,7 +364,18 @@ def _outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
     followers = (replica for replica in situation.replicas if replica.key in result.sources)
     late = {replica.key: why for replica in followers if (why := _why_not_there(situation, choice, replica))}
     sources = {key: source for key, source in result.sources.items() if key not in late}
+    sources |= {key: situation.failed for key in sources if _stays_below(situation, choice, key, target)}
     return replace(result, sources=sources, lost={**result.lost, **late})
+
+
+def _stays_below(situation: Situation, choice: Choice, replica: InstanceKey, target: Instance) -> bool:
+    """Return whether a replica keeps its source, because the old primary becomes the primary of their standby."""
+    primary, policy = situation.primary, situation.policy
+    subcluster = policy.subclusters.get(primary.key)
+    if policy.subclusters.get(replica) != subcluster or policy.subclusters.get(target.key) == subcluster:
+        return False
+    follows = situation.start_replication and not why_not_replicate_from(primary, target, policy, promoted=True)
+    return follows and choice.cluster.by_gtid and not why_no_source(primary)
 
 
 def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> str:

@@ -342,6 +342,7 @@ _DONE: Final = {
     RecoveryKind.DEAD_INTERMEDIATE: "{failed} has failed, and its replicas were moved",
     RecoveryKind.DEAD_GROUP_MEMBER: "{failed} has failed, and its replicas were moved",
     RecoveryKind.UPSTREAM: "the upstreams of {failed} were matched to its role",
+    RecoveryKind.STANDBY: "{failed} was moved to the source that its subcluster requires",
     RecoveryKind.RECONCILE: "the durability settings were applied to {failed} and its replicas",
     RecoveryKind.READ_ONLY_PRIMARY: "the primary {failed} was read-only and accepts writes again",
     RecoveryKind.RESTARTED_PRIMARY: "the primary {failed} has restarted and accepts writes again",

@@ -78,6 +78,8 @@ def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroup
         writers.append(writer)
         if hostgroups.reader is not None and (members := node_state.snapshot.members(primary.cluster_id)):
             readable = {member.key for member in members if not problem_of(instance_to_proto(member), DEFAULT_MAX_LAG)}
+            in_standby = (member for member in primary.members if member.subcluster in primary.standbys)
+            readable -= {node_state.snapshot.known_as(member.endpoint) for member in in_standby}
             policy = effective_policy(node_state.registry.policies, Policy(), primary.cluster_id)
             keys = (member.key for member in members)
             readers.append(

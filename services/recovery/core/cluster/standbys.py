@@ -1,0 +1,205 @@
+"""Standbys: their shape (row 18), their state, and the member that a request promotes. Pure.
+
+A standby is a subcluster in the record of the cluster that it follows, so one epoch, one open recovery and one guard
+cover both. The record stores only which members it has. Its primary is the member that replicates from outside it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+
+from services.recovery.core.candidates.eligibility import why_no_source
+from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.members import Members, Server
+from services.recovery.core.model.errors import PlanRefused
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import REPLACED, Role
+from services.recovery.core.model.plan import PlanRefusal
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.positions import channel_from, executed, lag_of, received, without
+from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.situation import Situation, instance_of, silence
+from services.shared.registry.policy import Mode
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Standby:
+    """The state of a standby; fields as in `cluster.proto`."""
+
+    name: str
+    primary: InstanceKey | None
+    members: tuple[InstanceKey, ...]
+    lag: timedelta | None = None
+    missing_transactions: int | None = None
+    problem: str = ""
+
+
+def subclusters_by_key(record: PublishedPrimary, snapshot: TopologySnapshot) -> dict[InstanceKey, str]:
+    return {snapshot.known_as(member.endpoint): member.subcluster for member in record.members if member.subcluster}
+
+
+def servers_in(record: PublishedPrimary, snapshot: TopologySnapshot, subcluster: str) -> list[Instance]:
+    """Return the members of a subcluster as last read, by endpoint."""
+    by_key = subclusters_by_key(record, snapshot)
+    return [instance_of(snapshot, key) for key in sorted(by_key) if by_key[key] == subcluster]
+
+
+def tops_of(servers: Sequence[Instance]) -> list[Instance]:
+    """Return the servers that replicate from none of the others, the best primary of a standby first.
+
+    A move only adds replicas to the first one, so the order does not change while a standby is being arranged.
+    """
+    keys = {server.key for server in servers}
+
+    def rank(top: Instance) -> tuple[object, ...]:
+        is_following = top.reading.last_check_valid and bool(top.sources)
+        replica_count = sum(top.key in server.sources for server in servers)
+        return not is_following, not _can_lead(top), -replica_count, top.promotion_rule.value, top.key
+
+    return sorted((server for server in servers if keys.isdisjoint(server.sources)), key=rank)
+
+
+def _can_lead(server: Instance) -> bool:
+    """Return whether a replica passes on every transaction without a delay."""
+    return not (why_no_source(server) or configured_delay(server) or has_filters(server))
+
+
+# The shape.
+
+
+def standby_calls(members: Members, primary: Server) -> Iterator[Action]:
+    """Yield a call for each replica with a source that its subcluster does not allow.
+
+    The primary of a standby replicates from the primary of the cluster. Every other replica has a source in its own
+    subcluster, so each transaction crosses to another region once.
+    """
+    record, servers = members.record, members.with_role(*Role)
+    if record is None or not record.subclusters or any(server.is_outdated for server in servers):
+        return
+
+    def move(replica: Instance, source: InstanceKey, reason: str) -> Action:
+        return members.action(Row.DRIFT, RecoveryKind.STANDBY, replica.key, reason, source)
+
+    movable = {server.key for server in servers if _is_movable(members, server)}
+    in_standby = {server.key for server in servers if server.member.subcluster in record.standbys}
+    for server in servers:
+        if server.reading and server.key in movable - in_standby and in_standby.intersection(server.reading.sources):
+            yield move(server.reading, primary.key, "it replicates from a standby")
+
+    for name in record.standbys:
+        # Row 14 cannot help the replicas of a dead server that a promotion has left without a source.
+        sources = (server for server in servers if server.role is Role.REPLICA or not server.is_silent)
+        own = [server.instance for server in sources if server.instance and server.member.subcluster == name]
+        tops = [top for top in tops_of(own) if top.key in movable]
+        for top in tops:
+            leader = tops[0]
+            if top is not leader and _can_lead(leader) and not why_not_replicate_from(top, leader):
+                if leader.replicating and primary.key in leader.sources:
+                    yield move(top, leader.key, f"{leader.key} is the primary of the standby {name}")
+            elif primary.key not in top.sources:
+                yield move(top, primary.key, f"the standby {name} does not follow the primary")
+
+
+def _is_movable(members: Members, server: Server) -> bool:
+    """Return whether a member is an ordinary replica that no operator has stopped or taken out of service."""
+    reading = server.reading
+    if reading is None or server.role is not Role.REPLICA or len(reading.channels) != 1 or reading.downtime:
+        return False
+    (channel,) = reading.channels
+    is_running = channel.io_state is not ThreadState.OFF and channel.sql_state is ThreadState.ON
+    return is_running and channel.gtid_positioning and members.state.policy_of(server.key).mode is Mode.ACT
+
+
+# The state.
+
+
+def standbys_of(record: PublishedPrimary, snapshot: TopologySnapshot, *, counts: bool = False) -> list[Standby]:
+    """Return the state of each standby of a cluster.
+
+    Args:
+        counts: Also count the missing transactions. The members of standbys must have been read after the others.
+    """
+    primary, standbys = instance_of(snapshot, snapshot.known_as(record.endpoint)), []
+    for name in record.standbys:
+        servers = servers_in(record, snapshot, name)
+        top = next(iter(tops_of(servers)), None)
+        standbys.append(
+            Standby(
+                name,
+                top.key if top is not None else None,
+                tuple(server.key for server in servers),
+                _age_of_data(top, primary) if top is not None else None,
+                _missing_count(record, snapshot, servers) if counts else None,
+                _why_not_following(top, primary) if top is not None else "its members replicate from each other",
+            )
+        )
+    return standbys
+
+
+def _why_not_following(top: Instance, primary: Instance) -> str:
+    channel = channel_from(top, primary.key)
+    if silent := silence(top):
+        return f"{top.key} {silent}"
+    if channel is None:
+        return f"{top.key} does not replicate from {primary.key}"
+    if channel.io_state is not ThreadState.ON:
+        return f"{top.key} receives nothing from {primary.key}"
+    return "" if channel.replicating else f"{top.key} does not apply what it receives"
+
+
+def _age_of_data(top: Instance, primary: Instance) -> timedelta | None:
+    """Return the lag of a replica; without a connection, the time since its last heartbeat."""
+    channel = channel_from(top, primary.key)
+    if channel is None or not top.reading.last_check_valid:
+        return None
+    return lag_of(top, primary.key) if channel.io_state is ThreadState.ON else channel.heartbeat_age
+
+
+def _missing_count(record: PublishedPrimary, snapshot: TopologySnapshot, servers: Sequence[Instance]) -> int | None:
+    """Return how many transactions of the active subcluster no responding server of a standby has; None = unknown."""
+    primary = snapshot.known_as(record.endpoint)
+    replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
+    holders = (server for server in servers if server.reading.last_check_valid and server.key not in replaced)
+    copies = [has for server in holders if (has := received(server, next(iter(server.sources), primary))) is not None]
+    counts = []
+    for server in servers_in(record, snapshot, record.active_subcluster):
+        lacking = executed(server) if server.key == primary or primary in server.sources else None
+        if lacking is not None and server.key not in replaced:
+            for has in copies:
+                lacking = without(lacking, has)
+            counts.append(lacking.count())
+    return max(counts) if counts and copies else None
+
+
+# A promotion.
+
+
+def successor_in(situation: Situation, standby: str) -> InstanceKey:
+    """Return the member of a standby that a request for it promotes: its primary, if that responds.
+
+    Raises:
+        PlanRefused: There is no such standby, or none of its members can succeed the primary.
+    """
+    policy, primary = situation.policy, str(situation.failed)
+    standbys = sorted(set(policy.subclusters.values()) - {policy.active_subcluster})
+    if standby == policy.active_subcluster:
+        raise PlanRefused(primary, PlanRefusal.NOTHING_TO_DO, f"{standby} already has the primary, {primary}")
+    if standby not in standbys:
+        remedy = f"name {' or '.join(standbys)}" if standbys else "name a replica as HOST:PORT"
+        raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_INDICATED, f"{standby} is no standby of it: {remedy}")
+
+    candidates = {replica.key for replica in situation.replicas if replica.reading.last_check_valid}
+    own = (server for server in situation.cluster if policy.standby_of(server.key) == standby)
+    tops = [
+        top for top in tops_of([server for server in own if server.reading.last_check_valid]) if top.key in candidates
+    ]
+    if not tops:
+        reason = f"no responding member of {standby} replicates from {primary}: see `primacy standby show {standby}`"
+        raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
+    return tops[0].key

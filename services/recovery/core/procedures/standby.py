@@ -1,0 +1,47 @@
+"""Moves one replica to the source that its subcluster requires; `cluster/standbys.py` decides which. Pure.
+
+The move is a topology change like `primacy relocate`, with its checks and its rollback.
+"""
+
+from __future__ import annotations
+
+from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
+from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
+from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.changes.procedure import change_topology, plan_change
+from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.run import Procedure, Run, execute
+from services.recovery.core.situation import Situation, sources_above
+
+
+def move_for_standby(run: Run) -> Procedure[None]:
+    """Re-point the server of the recovery to its successor. The plan of a former leader is continued."""
+    if run.recovery.change is None:
+        replica, source = run.recovery.failed, run.recovery.successor or run.terms.successor
+        above = () if source is None else (source, *sources_above(run.snapshot, source))
+        for key in dict.fromkeys(
+            (replica, *above)
+        ):  # From the bottom up, or it would seem to have errant transactions.
+            yield from execute(Step(0, StepKind.PREFLIGHT, key))
+        situation = run.situation(target=source)
+        run.decide(plan_standby_move(situation))
+        run.update(change=_change(situation), successor=source, loss=NO_PROMOTION)
+    yield from change_topology(run)
+
+
+def plan_standby_move(situation: Situation) -> Plan:
+    """Plan the move of the situation's server below its target."""
+    if situation.target is None:
+        return refused(situation, (), PlanRefusal.SUCCESSOR_NOT_INDICATED, f"name the new source of {situation.failed}")
+    change = _change(situation)
+    if change.refusal is not None:
+        is_done = change.refusal is ChangeRefusal.NOTHING_TO_DO
+        refusal = PlanRefusal.NOTHING_TO_DO if is_done else PlanRefusal.NOWHERE_TO_RELOCATE
+        return refused(situation, (), refusal, change.refusal_reason)
+    return situation.plan(situation.target, change.steps, NO_PROMOTION)
+
+
+def _change(situation: Situation) -> ChangePlan:
+    request = ChangeRequest(ChangeKind.RELOCATE, situation.failed, situation.target)
+    return plan_change(ChangeContext(situation.snapshot, request, policy=situation.policy))

@@ -1,0 +1,130 @@
+"""Standby clusters: their shape, a change of region, and the loss of one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+import pytest
+from primacy.consensus.v1 import primary_pb2
+from primacy.recovery.v1 import cluster_pb2
+
+from services.ctl.client import CLUSTERS, PRIMARIES
+from services.shared.topology.server import Flavor
+from tests.simulation.fleet import Fleet
+from tests.simulation.promises import health_of
+from tests.simulation.test_promises import STRICT, run
+
+REGIONS = "p@dc1 -> r1@dc2 s1@dc3(s2@dc3)"
+IN_DR = {"p": "s1", "r1": "p", "s2": "s1"}
+
+
+async def _has_sources(fleet: Fleet, expected: Mapping[str, str]) -> bool:
+    """Wait until exactly these servers replicate, each from the named source, and no recovery is open."""
+
+    def sources() -> dict[str, str]:
+        replicas = (server for server in fleet.clusters[0].members if server.runs and server.channel.replicates)
+        return {server.host.split(".")[0]: server.channel.info.source.host.split(".")[0] for server in replicas}
+
+    return await fleet.world.until(lambda: sources() == expected and not fleet.checker.open_recoveries, 60)
+
+
+@pytest.mark.quick
+def test_a_standby_follows_a_failover_and_replaces_its_own_primary() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, s1, *_ = fleet.clusters[0].members
+        s1.kill()
+        fleet.checker.on_fault()
+        assert await _has_sources(fleet, {"r1": "p", "s2": "p", "s3": "s2"})
+        p.kill()
+        fleet.checker.on_fault()
+        assert await _has_sources(fleet, {"s2": "r1", "s3": "s2"})
+        p.start()
+        s1.start()
+        fleet.checker.on_fault()
+        assert await _has_sources(fleet, {"p": "r1", "s1": "s2", "s2": "r1", "s3": "s2"})
+        assert fleet.clusters[0].published is r1
+
+    run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3 s3@dc3)", flavor=Flavor.MARIADB, standby_site="dc3")
+
+
+@pytest.mark.parametrize("step_count", range(8))
+def test_a_change_of_region_survives_the_loss_of_the_leader(step_count: int) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, world = fleet.clusters[0], fleet.world
+        leader = next(node for node in fleet.nodes if node.leads)
+
+        def has_ended_steps() -> bool:
+            assert leader.recovery is not None
+            records = leader.recovery.app.node.state.records.values()
+            own = [record.recovery for record in records if record.recovery.terms is not None]
+            return bool(own) and sum(step.state.ended for step in own[0].steps) >= (0, 3, 4, 6, 7, 8, 9, 10)[step_count]
+
+        world.spawn(fleet.workstation.run("switchover shop --to dr"))
+        async with asyncio.timeout(10):
+            while not has_ended_steps():  # noqa: ASYNC110  The clock is virtual.
+                await asyncio.sleep(0.001)
+        leader.kill()
+        fleet.checker.on_fault()
+        assert await _has_sources(fleet, IN_DR)
+        assert cluster.published is not None
+        assert set(cluster.writes) <= cluster.published.data.rows
+        leader.start()
+
+    run(script, REGIONS, STRICT, list(Flavor)[step_count % 2], standby_site="dc3")
+
+
+@pytest.mark.quick
+def test_a_lost_region_waits_for_an_operator_and_returns_as_a_standby() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, world, primacy = fleet.clusters[0], fleet.world, fleet.workstation
+        p, r1, s1, _ = cluster.members
+        with world.cut((p.host, s1.host)):
+            fleet.checker.on_fault()
+            await asyncio.sleep(4)
+            (standby,) = (await primacy.call(CLUSTERS, cluster_pb2.GetStandbysRequest(cluster="dr"))).standbys
+            assert standby.missing_transactions == pytest.approx(len(p.data.rows - s1.data.rows), abs=1)
+            assert standby.missing_transactions > 5
+            p.kill()
+            r1.kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(20)
+        assert cluster.published is p
+        story = health_of(fleet).story
+        assert f"`primacy failover {p.key} --to dr`" in " ".join((story.action, *story.alternatives))
+
+        assert not await primacy.run("failover shop")
+        assert await primacy.run("failover shop --to dr")
+        assert await _has_sources(fleet, {"s2": "s1"})
+        p.start()
+        r1.start()
+        fleet.checker.on_fault()
+        await asyncio.sleep(10)
+        for server in (p, r1):
+            await primacy.insist(f"rebuild {server.key}")
+            await asyncio.sleep(10)
+        assert await _has_sources(fleet, IN_DR)
+
+    run(script, REGIONS, standby_site="dc3")
+
+
+@pytest.mark.quick
+def test_a_standby_leaves_and_joins_again_with_its_name() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, _, s1, _ = fleet.clusters[0].members
+        primacy = fleet.workstation
+
+        async def primary_of_dr() -> str:
+            return str((await primacy.call(PRIMARIES, primary_pb2.GetPrimaryRequest(cluster="dr"))).primary.endpoint)
+
+        for _ in range(2):
+            assert await primary_of_dr() == str(p.key)
+            assert await primacy.run("standby unset dr")
+            await asyncio.sleep(2)
+            assert await primary_of_dr() == str(s1.key)
+            assert [member.subcluster for member in health_of(fleet).members] == ["", ""]
+            assert await primacy.run("standby set dr --of shop")
+            assert await _has_sources(fleet, {"r1": "p", "s1": "p", "s2": "s1"})
+            assert len((await primacy.call(PRIMARIES, primary_pb2.ListPrimariesRequest())).primaries) == 1
+
+    run(script, REGIONS, standby_site="dc3")
