@@ -1,14 +1,16 @@
-"""Draws `docs/console.png`: the web console while a failover runs. `make console-picture`."""
+"""Draws `docs/console.png`: the web console shortly after a failover, with example data. `make console-picture`."""
 
 from __future__ import annotations
 
 import asyncio
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
 from playwright.async_api import expect
-from primacy.consensus.v1 import journal_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1 import cluster_pb2, journal_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from tests.support.browser import chromium
@@ -16,51 +18,84 @@ from tests.support.scripted_node import ScriptedNode, cluster_named
 
 _PICTURE: Final = Path(__file__).with_name("console.png")
 _WITHIN_MS: Final = 30_000
-_SETTLED_MS: Final = 800
-"""The cards move to their places for half a second."""
+_SETTLED_MS: Final = 2_000
+"""The cards move to their places for half a second, and the timeline requests its data."""
+_FAILOVER_AGE: Final = timedelta(minutes=12)
+_LAGS_S: Final = {9: 1, 10: 2, 11: 1, 37: 1, 38: 3, 39: 4, 40: 2}
+"""By minutes before now."""
+_STORY: Final = health_pb2.Story(
+    headline="writes work. Failed over 12 min ago, shop-1 -> shop-2: 0.4 s, nothing lost.",
+    details=["Protection is reduced: shop-1 (site fra) is down. It will rejoin by itself."],
+)
 
 
-def _running(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> journal_pb2.RecoveryRecord:
+def _servers() -> list[topology_pb2.Instance]:
+    """Return a cluster whose first server has failed, and whose second one is the primary."""
+    failed, successor, *replicas = servers = cluster_named("shop", 5)
+    successor.read_only, failed.read_only = False, True
+    successor.semi_sync.CopyFrom(failed.semi_sync)
+    del successor.channels[:]
+    failed.reading.last_check_valid, failed.reading.error = False, "Connection refused"
+    for replica in replicas:
+        replica.channels[0].source = successor.endpoint
+    for replica in replicas[2:]:
+        replica.channels[0].source = replicas[1].endpoint
+    return servers
+
+
+def _failover(failed: topology_pb2.Instance, successor: topology_pb2.Instance) -> journal_pb2.RecoveryRecord:
     recovery = recovery_pb2.Recovery(
         kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
-        cluster_alias="shop",
-        successor=chosen.endpoint,
-        started_by="automatic",
+        state=recovery_pb2.Recovery.STATE_SUCCEEDED,
+        successor=successor.endpoint,
     )
     record = journal_pb2.RecoveryRecord(
         recovery_id="1",
         cluster_id=failed.cluster_id,
         failed_instance=failed.endpoint,
-        open=True,
         data=recovery.SerializeToString(),
     )
-    record.register_time.GetCurrentTime()
+    record.register_time.FromDatetime(datetime.now(UTC) - _FAILOVER_AGE)
+    record.close_time.CopyFrom(record.register_time)
     return record
+
+
+def _health(failed: topology_pb2.Instance) -> health_pb2.WatchHealthResponse:
+    cluster = health_pb2.ClusterHealth(cluster_id=failed.cluster_id, verdict=health_pb2.VERDICT_WARNING, story=_STORY)
+    cluster.conditions.add(type=Condition.TYPE_MONITORED, status=Condition.STATUS_FALSE, instance=failed.endpoint)
+    cluster.members.add(
+        endpoint=failed.endpoint, server_uuid=failed.server_uuid, role=cluster_pb2.ClusterMember.ROLE_DEPOSED
+    )
+    return health_pb2.WatchHealthResponse(fleet=health_pb2.FleetHealth(verdict=cluster.verdict), changed=[cluster])
+
+
+def _lag_history() -> health_pb2.GetHealthResponse:
+    response = health_pb2.GetHealthResponse()
+    for age in reversed(range(1, 61)):
+        sample = response.lag_history.add()
+        sample.begin_time.FromDatetime(datetime.now(UTC) - timedelta(minutes=age))
+        sample.lag.FromSeconds(_LAGS_S.get(age, 0))
+    return response
 
 
 async def draw() -> None:
     """Draw the picture."""
     expect.set_options(timeout=_WITHIN_MS)
-    shop = cluster_named("shop", 5)
-    failed, chosen = shop[0], shop[1]
-    for replica in shop[4:]:
-        replica.channels[0].source = shop[3].endpoint
+    failed, successor, *_ = shop = _servers()
     node = ScriptedNode(shop)
+    node.first["WatchHealth"] = lambda: _health(failed)
+    node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[_failover(failed, successor)])
+    node.answers["GetHealth"] = lambda _: _lag_history()
     async with node.behind_gateway() as port, chromium() as browser:
-        page = await browser.new_page(viewport={"width": 1200, "height": 680}, device_scale_factor=1.5)
+        page = await browser.new_page(viewport={"width": 1200, "height": 900}, device_scale_factor=1.5)
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".card")).to_have_count(len(shop))
-        failed.reading.last_check_valid = False
-        failed.reading.error = "connection refused"
-        for replica in shop[1:4]:
-            replica.channels[0].io_state = topology_pb2.THREAD_STATE_CONNECTING
-            replica.channels[0].io_error = "reconnecting to its source"
-        node.change(*shop)
-        node.find(failed, "writes fail: the primary shop-1 (site fra) is down.", "wait until the failover has ended")
-        node.send("WatchRecords", journal_pb2.WatchRecordsResponse(changed=[_running(failed, chosen)]))
-        await expect(page.locator(".card.critical")).to_have_count(1)
+        await expect(page.locator(".timeline .term")).to_have_count(2)
         await page.wait_for_timeout(_SETTLED_MS)
-        await page.screenshot(path=_PICTURE)
+        timeline = await page.locator(".timeline").bounding_box()
+        assert timeline is not None
+        height = timeline["y"] + timeline["height"] + 20
+        await page.screenshot(path=_PICTURE, clip={"x": 0, "y": 0, "width": 1200, "height": height})
 
 
 if __name__ == "__main__":

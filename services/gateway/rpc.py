@@ -337,7 +337,12 @@ class Method:
 
 
 def public_methods() -> dict[str, Method]:
-    """Return all public methods by path."""
+    """Return the methods that the gateway offers, by path."""
+    return {path: method for path, method in all_methods().items() if is_public(path)}
+
+
+def all_methods() -> dict[str, Method]:
+    """Return the methods with a single request, also those of internal services, by path."""
     services = sorted({path.rpartition("/")[0].lstrip("/") for path in REQUIRED if path.startswith(_PREFIX)})
     return {method.path: method for service in services for method in _methods_of(service)}
 
@@ -350,7 +355,7 @@ def _methods_of(service: str) -> Iterator[Method]:
     descriptor: Any = descriptor_pool.Default().FindServiceByName(service)
     for method in descriptor.methods:
         path = f"/{service}/{method.name}"
-        if not is_public(path) or method.client_streaming:
+        if method.client_streaming:
             continue
         yield Method(
             path,

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 import pytest
-from primacy.recovery.v1 import health_pb2
+from primacy.analysis.v1 import analysis_pb2
+from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from services.ctl.text import COLUMNS, plain
+from services.ctl.client import ANALYSIS, DISCOVERY, RECOVERY
+from services.ctl.text import COLUMNS, Line, plain
+from services.ctl.views.findings import blockers_lines, conclusion_lines, findings_lines
+from services.ctl.views.recoveries import recoveries_lines
 from services.ctl.views.status import health_lines
+from services.ctl.views.topology import topology_lines
+from services.shared.topology.convert import snapshot_from_proto
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.promises import health_of
@@ -30,11 +37,33 @@ def status(fleet: Fleet) -> str:
     assert node.recovery is not None
     monitor = node.recovery.health
     response = health_pb2.GetHealthResponse(fleet=monitor.fleet, clusters=monitor.clusters.values())
-    lines = [plain(content) for content in health_lines(response, datetime.now(UTC))]
-    fleet.world.note("\n".join(["status:", *lines]))
-    assert len(lines) < _SCREEN
+    return on_one_screen(fleet, health_lines(response, datetime.now(UTC)))
+
+
+def on_one_screen(fleet: Fleet, output: list[Line]) -> str:
+    """Return an output without its line breaks. Only a command, which is never broken, may exceed the width."""
+    lines = [plain(content) for content in output]
+    fleet.world.note("\n".join(["output:", *lines]))
+    assert len(lines) < _SCREEN, "\n".join(lines)
     assert [line for line in lines if len(line) > COLUMNS and not line.lstrip().startswith("`")] == []
     return " ".join(" ".join(lines).split())
+
+
+async def other_screens(fleet: Fleet) -> dict[str, str]:
+    """Return the output of the other daily commands, by name; each must fit on a screen."""
+    read, now = fleet.workstation.read, datetime.now(UTC)
+    findings = (await read(ANALYSIS, analysis_pb2.ListFindingsRequest(view=analysis_pb2.FINDING_VIEW_FULL))).findings
+    explained = await read(ANALYSIS, analysis_pb2.ExplainRequest(cluster=fleet.clusters[0].cluster_id))
+    blocked = (await read(RECOVERY, recovery_pb2.ListBlockersRequest())).blocked
+    topology = await read(DISCOVERY, discovery_pb2.GetTopologyRequest())
+    outputs = {
+        "findings": findings_lines(findings, timedelta(), now, blocked),
+        "explain": conclusion_lines(explained.explanations, blocked, now),
+        "blockers": blockers_lines(blocked, now),
+        "recoveries": recoveries_lines((await read(RECOVERY, recovery_pb2.ListRecoveriesRequest())).recoveries),
+        "topology": topology_lines(snapshot_from_proto(topology.snapshot)),
+    }
+    return {name: on_one_screen(fleet, output) for name, output in outputs.items()}
 
 
 async def fail(fleet: Fleet, server: Server, wait_s: float = 25) -> None:
@@ -91,6 +120,9 @@ def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> No
             r" primacy waits: automatic failover is on hold for 60 more minutes",
             status(fleet),
         )
+        screens = await other_screens(fleet)
+        for name in ("findings", "explain", "blockers"):
+            assert screens[name].partition("To do: ")[2].startswith("`primacy acknowledge "), screens[name]
         assert (await follow_advice(fleet)).startswith("acknowledge")
         assert cluster.published is not second
 
@@ -112,6 +144,7 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         assert await fleet.workstation.run(command)
         await fail(fleet, cluster.members[0], 10)
         assert "writes fail: the primary p.dc1 (site dc1) is down. primacy waits: " in status(fleet)
+        await other_screens(fleet)
         assert (await follow_advice(fleet)).startswith(advice)
         assert cluster.published is not cluster.members[0]
 

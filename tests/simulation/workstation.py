@@ -260,6 +260,10 @@ class Workstation:
         method: Callable[..., Awaitable[Any]] = getattr(stub, request.DESCRIPTOR.name.removesuffix("Request"))
         return method(request, timeout=timeout_s)
 
+    async def read(self, api: Api[Any], request: Any) -> Any:
+        """Return the response to a request that changes nothing, or raise `AioRpcError`."""
+        return await self._process.spawn(self._call(api, request))
+
     async def remedies(self) -> list[str]:
         """Return what `primacy findings` and `primacy status` advise now, the most severe first.
 

@@ -20,7 +20,7 @@ from primacy.recovery.v1 import health_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.__main__ import serving
-from services.gateway.rpc import Method, public_methods
+from services.gateway.rpc import Method, all_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import server_credentials
 from services.shared.topology.convert import key_from_proto
@@ -69,7 +69,7 @@ def _monitored(cluster_id: str) -> health_pb2.ClusterHealth:
 
 
 class ScriptedNode(grpc.GenericRpcHandler):
-    """Answers every public method: with what a test has set, or with an empty message.
+    """Answers every method: with what a test has set, or with an empty message.
 
     Attributes:
         member: The member of the group on this node.
@@ -82,7 +82,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         self.member = consensus_pb2.Member(member_id=1, name="node1")
         self.answers: dict[str, Callable[[Any], Message]] = {"GetStatus": self._status}
         self._fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_HEALTHY)
-        self._methods = public_methods()
+        self._methods = all_methods()
         self._streams: dict[str, list[asyncio.Queue[Message]]] = {}
         self.first: dict[str, Callable[[], Message]] = {
             "WatchTopology": self._snapshot,

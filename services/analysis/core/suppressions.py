@@ -59,7 +59,11 @@ def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
     facts, kind = verdict.instance_facts, verdict.kind
     if not kind.actionable and not verdict.clean:
         recovery = kind.consequence.recovery
-        reason = f"the recovery for {kind.value} is: {recovery.value}" if recovery else "no recovery exists for it"
+        reason = (
+            f"the recovery for {kind.value} is: {recovery.value}"
+            if recovery
+            else "primacy does not repair this by itself"
+        )
         yield Suppression(name="recovery", reason=reason, remedy=way_out(kind, facts.instance))
     if not facts.read_before:
         remedy = "wait for a successful probe, or recover it by hand"

@@ -40,7 +40,7 @@ async def findings(
         bool, typer.Option("--changes", help="Instead, show past changes of findings, newest first.")
     ] = False,
     everything: Annotated[
-        bool, typer.Option("--all", help="Also show each finding caused by the loss of a data centre.")
+        bool, typer.Option("--all", help="Also show each finding that a lost data centre or a failed primary causes.")
     ] = False,
 ) -> Exit:
     """List current problems with their causes and remedies.
@@ -60,8 +60,10 @@ async def findings(
     response = await list_findings(suite, cluster, least)
     staleness = response.staleness.ToTimedelta() if response.HasField("staleness") else None
     blocked = await blocked_findings(suite) if response.findings and session.output is OutputFormat.TEXT else []
-    lost = () if everything else response.lost_data_centers
-    session.show(lambda: findings_lines(response.findings, staleness, utc_now(), blocked, lost), response)
+    lost = response.lost_data_centers
+    session.show(
+        lambda: findings_lines(response.findings, staleness, utc_now(), blocked, lost, everything=everything), response
+    )
     if any(map(is_alarm, response.findings)):
         return Exit.WRONG
     return Exit.OK if is_fresh(staleness) else Exit.UNAVAILABLE

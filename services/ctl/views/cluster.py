@@ -87,15 +87,20 @@ def _loss(standby: cluster_pb2.Standby, response: cluster_pb2.GetStandbysRespons
     return warn(count) if standby.missing_transactions else good("only transactions in transit")
 
 
+def last_promotion_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list[Line]:
+    """Return when a promotion was last seen to work, and its outage."""
+    if not cluster.HasField("last_promotion"):
+        return []
+    promotion = cluster.last_promotion
+    is_planned = promotion.kind == recovery_pb2.RECOVERY_KIND_SWITCHOVER
+    kind = ", a switchover" if is_planned else ", a failover" if promotion.kind else ""
+    stall = f"; no writes for {duration_text(promotion.stall)}" if promotion.HasField("stall") else ""
+    return [line(f"last promotion: {age_text(promotion.publish_time, now)} ago{kind}{stall}")]
+
+
 def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list[Line]:
-    """Return the last promotion, the drained servers, an unfinished roll, and the drill."""
-    work, promotion, lines = cluster.planned_work, cluster.last_promotion, list[Line]()
-    if cluster.HasField("last_promotion"):
-        is_planned = promotion.kind == recovery_pb2.RECOVERY_KIND_SWITCHOVER
-        kind = ", a switchover" if is_planned else ", a failover" if promotion.kind else ""
-        stall = f"; no writes for {'' if is_planned else 'at least '}{duration_text(promotion.stall)}"
-        age = age_text(promotion.publish_time, now)
-        lines.append(line(f"last promotion: {age} ago{kind}", stall if promotion.HasField("stall") else ""))
+    """Return the drained servers, an unfinished roll, and the drill."""
+    work, lines = cluster.planned_work, list[Line]()
     for server in work.drained:
         since = f" by {server.owner} for {age_text(server.begin_time, now)}: {server.reason}"
         lines.append(line(warn(f"{server.endpoint} is drained"), since))

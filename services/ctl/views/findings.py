@@ -1,12 +1,12 @@
 """Views of findings: one block for each, what blocks their recovery, and an explanation as a tree.
 
-The findings that a lost data centre causes are summarised below it.
+The findings that a lost data centre or a failed source causes are summarised below it.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -95,6 +95,7 @@ def _attempt(attempt: recovery_pb2.Attempt) -> tuple[Cell, ...]:
 
 
 _NAMED: Final = 3
+_SCREEN: Final = 20
 
 
 def lost_center_lines(
@@ -137,6 +138,8 @@ def findings_lines(
     now: datetime,
     blocked: Sequence[recovery_pb2.BlockedFinding] | None = (),
     lost: Sequence[analysis_pb2.LostDataCenter] = (),
+    *,
+    everything: bool = False,
 ) -> list[Line]:
     """Return all findings, or a message that there are none or that the state is unknown.
 
@@ -145,22 +148,45 @@ def findings_lines(
         staleness: Age of the newest evidence; None = unknown.
         blocked: Findings without a recovery, and the reasons; None = no recovery service responded.
         lost: Lost data centres; the findings that they cause are summarised below them.
+        everything: Show the findings that follow from another one in full, too.
     """
     by_instance = defaultdict(list)
     for entry in blocked or ():
         by_instance[endpoint_text(entry.instance)].append(entry)
-    body = lost_center_lines(lost, findings) + [
-        content
+    lost = () if everything else lost
+    shown = [
+        finding
         for finding in findings
         if finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM and not (lost and finding.lost_data_center)
-        for content in (
-            *finding_lines(finding, now),
-            *indent(_blockers(finding, by_instance[endpoint_text(finding.instance)], now) or _remedy(finding)),
-        )
     ]
+    causes = set() if everything else {finding.instance for finding in shown if finding.actionable}
+    consequences = defaultdict(list)
+    for finding in shown:
+        consequences[_caused_by(finding, causes)].append(finding)
+    body = lost_center_lines(lost, findings)
+    for finding in consequences.pop("", []):
+        following = consequences.pop(finding.instance, []) if finding.actionable else []
+        advice = _blockers(finding, by_instance[endpoint_text(finding.instance)], now) or _remedy(finding)
+        body += [*finding_lines(finding, now), *indent([*_consequence_lines(following), *advice])]
     if blocked is None and findings:
         body += blockers_lines(None, now)
     return wrapped((body or [line(good("no problems found"))]) + staleness_lines(staleness))
+
+
+def _caused_by(finding: analysis_pb2.Finding, causes: Collection[str]) -> str:
+    """Return the server among `causes` whose recovery would also end a finding; empty if there is none."""
+    if finding.kind == analysis_pb2.FINDING_KIND_NO_WRITABLE_PRIMARY:
+        return finding.instance if finding.instance in causes else ""
+    if finding.kind == analysis_pb2.FINDING_KIND_FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY:
+        return next((source for source in finding.sources if source in causes), "")
+    return ""
+
+
+def _consequence_lines(findings: Sequence[analysis_pb2.Finding]) -> list[Line]:
+    by_name: defaultdict[str, list[str]] = defaultdict(list)
+    for finding in findings:
+        by_name[finding_name(finding)].append(finding.instance)
+    return [line(dim("causes "), bad(name), dim(f" on {_some(where)}")) for name, where in by_name.items()]
 
 
 def _blockers(
@@ -168,7 +194,7 @@ def _blockers(
 ) -> list[Line]:
     """Return what blocks the recovery for this finding."""
     own = (entry for entry in entries if entry.orchestrator_code == finding.orchestrator_code)
-    return [content for entry in own for content in _blocked(entry, now)]
+    return [content for entry in own for content in _conclusion(entry, now)]
 
 
 def _remedy(finding: analysis_pb2.Finding) -> list[Line]:
@@ -200,13 +226,13 @@ def staleness_lines(staleness: timedelta | None) -> list[Line]:
 def finding_lines(finding: analysis_pb2.Finding, now: datetime) -> list[Line]:
     """Return a finding: what and where, then the reason, then the numbers behind it."""
     since = f" for {age_text(finding.detect_time, now)}" if finding.HasField("detect_time") else ""
-    action = dim("can be recovered") if finding.actionable else dim("needs an operator")
+    action = line("  ", dim("can be recovered")) if finding.actionable else line()
     head: list[Cell] = [*_severity(finding), bad(finding_name(finding)), " "]
     head += [strong(endpoint_text(finding.instance)), since]
     cluster = f"cluster {finding.cluster_alias or finding.cluster_id}"
     marks = [line(warn(", ".join(words)))] if (words := _marks(finding)) else []
-    body = [line(finding.description), *([counts_line(finding.counts)] if finding.HasField("counts") else [])]
-    return [line(*head, "  ", dim(cluster), "  ", action), *indent([*marks, *body])]
+    body = [line(finding.description), *([counts_line(finding.counts)] if finding.counts.replicas else [])]
+    return [line(*head, "  ", dim(cluster), action), *indent([*marks, *body])]
 
 
 def _severity(finding: analysis_pb2.Finding) -> list[Cell]:
@@ -274,23 +300,42 @@ _NOT_ASKED: Final = "rules: not evaluated, because the instance has no known rep
 def conclusion_lines(
     explanations: Sequence[analysis_pb2.Explanation], blocked: Blocked | None, now: datetime
 ) -> list[Line]:
-    """Return what is wrong with each server, why primacy does not act, and what to do; blocked servers come first."""
+    """Return what is wrong with each server, why primacy does not act, and what to do; blocked servers come first.
+
+    Servers that are neither blocked nor fit on the screen get one line each.
+    """
+    ordered = sorted(explanations, key=lambda explanation: (not _of(explanation, blocked), -_severity_of(explanation)))
     lines: list[Line] = []
-    for explanation in sorted(explanations, key=lambda explanation: not _of(explanation, blocked)):
-        findings, name = _problems_of(explanation), strong(endpoint_text(explanation.instance))
-        entries = _of(explanation, blocked) or ()
-        body = [line(finding.description) for finding in findings if finding.description]
-        if entries:
-            body += [content for entry in entries for content in _conclusion(entry, now)]
-        elif findings:
-            body += [line(warn("Not recovered: "), held.reason) for held in explanation.suppressions]
-            body += _remedy(findings[0])
-        if findings and explanation.witnesses:
-            body.append(line(dim(f"Last reading: {explanation.witnesses[0].seen}")))
+    is_shortened = False
+    for number, explanation in enumerate(ordered):
+        findings, entries = _problems_of(explanation), _of(explanation, blocked) or ()
         state = bad(", ".join(map(finding_name, findings))) if findings else good("no problem")
-        lines += [line(name, ": ", state), *indent(body)]
-    more = line(dim("--full shows each reading, rule and gate"))
-    return wrapped([*lines, *(blockers_lines(None, now) if blocked is None else ()), more])
+        lines += wrapped([line(strong(endpoint_text(explanation.instance)), ": ", state)])
+        body = wrapped(indent(_explanation_body(explanation, entries, now)))
+        fits = not is_shortened and len(lines) + len(body) + len(ordered) - number <= _SCREEN
+        if fits or entries or not number or not body:
+            lines += body
+        else:
+            is_shortened = True
+    more = "`primacy explain HOST:PORT` shows one server; " * is_shortened + "--full shows each reading, rule and gate"
+    return wrapped([*lines, *(blockers_lines(None, now) if blocked is None else ()), line(dim(more))])
+
+
+def _severity_of(explanation: analysis_pb2.Explanation) -> int:
+    return max((finding.severity for finding in _problems_of(explanation)), default=0)
+
+
+def _explanation_body(explanation: analysis_pb2.Explanation, blocked: Blocked, now: datetime) -> list[Line]:
+    findings = _problems_of(explanation)
+    body = [line(finding.description) for finding in findings if finding.description]
+    if blocked:
+        body += [content for entry in blocked for content in _conclusion(entry, now)]
+    elif findings:
+        body += [line(warn("Not recovered: "), held.reason) for held in explanation.suppressions]
+        body += _remedy(next((finding for finding in findings if finding.remedy), findings[0]))
+    if findings and explanation.witnesses:
+        body.append(line(dim(f"Last reading: {explanation.witnesses[0].seen}")))
+    return body
 
 
 def _conclusion(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:

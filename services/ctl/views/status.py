@@ -33,7 +33,7 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.cluster import planned_work_lines, standby_line, unsettled_lines
+from services.ctl.views.cluster import last_promotion_lines, planned_work_lines, standby_line, unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
 from services.ctl.views.remedy import action_lines
 from services.shared.topology.remedy import actions_of
@@ -90,6 +90,8 @@ def health_lines(
             lines += wrapped([line(total, dim("; see `primacy status CLUSTER`"))])
             break
         lines += story
+        if full or (len(clusters) == 1 and cluster.verdict == health_pb2.VERDICT_HEALTHY):
+            lines += wrapped(indent(last_promotion_lines(cluster, now)))
         if full or len(clusters) == 1:
             lines += wrapped(indent([*map(standby_line, cluster.standbys), *planned_work_lines(cluster, now)]))
         if full:
@@ -108,12 +110,12 @@ def _scope(cause: Condition) -> Cell:
 def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool) -> list[Line]:
     story = cluster.story
     body = [line(sentence) for sentence in story.details]
-    if with_extras:
-        body += [*_rebuild_lines(cluster), *_agents_lines(cluster)]
     if story.action:
         body += action_lines([story.action, *story.alternatives])
     elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
         body += [line(good("Nothing to do.")), *(line(dim("Optional: "), action) for action in story.alternatives)]
+    if with_extras:
+        body += [*_rebuild_lines(cluster), *_agents_lines(cluster)]
     return wrapped([line(verdict, strong(cluster.name), f": {story.headline}"), *indent(body)])
 
 

@@ -405,7 +405,7 @@ def promotion_to_proto(primary: PublishedPrimary, record: Record | None) -> heal
     promotion = health_pb2.Promotion(recovery_id=primary.recovery_id, publish_time=time_to_proto(primary.publish_time))
     if record is not None:
         promotion.kind = pb.RecoveryKind.Value(f"RECOVERY_KIND_{record.recovery.kind.name}")
-        if (stall := record.recovery.time_without_writes) is not None:
+        if (stall := record.recovery.outage) is not None:
             promotion.stall.FromTimedelta(stall)
     return promotion
 

@@ -18,7 +18,7 @@ from primacy.consensus.v1 import primary_pb2, registry_pb2
 from services.consensus.core.state.registry import TRUST_KINDS
 from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
-from services.gateway.rpc import public_methods
+from services.gateway.rpc import all_methods
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.roles import REQUIRED
 from tests.support.command_line import primacy
@@ -29,7 +29,7 @@ from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]
 
-_METHODS = {method.name: method for method in public_methods().values()}
+_METHODS = {method.name: method for method in all_methods().values()}
 _VOLATILE = {"age", "latency", "heartbeat_age", "applied_age", "uptime", "evidence_time", "observers"}
 """Fields that change with time alone, which no stream resends."""
 

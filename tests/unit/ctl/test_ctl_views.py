@@ -436,7 +436,7 @@ def test_a_finding_beyond_the_decision_table_has_a_severity_a_cause_and_what_fix
         detect_time=ago(60),
     )
     shown = """
-WARNING replica-broken p:3306 for 1m00s  cluster orders  needs an operator
+WARNING replica-broken p:3306 for 1m00s  cluster orders
   error 1062
   To do: skip it"""
     assert text(findings_lines([finding], timedelta(), NOW)) == shown
@@ -625,12 +625,16 @@ def test_a_finding_without_a_recovery_names_what_keeps_it_from_one() -> None:
     explanation = analysis_pb2.Explanation(
         instance=at("p"),
         finding=analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_PRIMARY_SINGLE_REPLICA_DEAD),
-        suppressions=[analysis_pb2.Suppression(name="recovery", reason="no recovery exists for it", remedy="a person")],
+        suppressions=[
+            analysis_pb2.Suppression(
+                name="recovery", reason="primacy does not repair this by itself", remedy="a person"
+            )
+        ],
     )
     assert text(explain_lines([explanation], [], NOW)).endswith(
         """
 └─ suppressed
-   └─ recovery: no recovery exists for it
+   └─ recovery: primacy does not repair this by itself
       └─ to unblock: a person"""
     )
 
@@ -652,7 +656,9 @@ dead-primary p:3306 blocked for 2.00 s: DOWNTIME
   until 2026-01-31 12:01:00.000Z, by ada
   To do: `primacy downtime end p:3306`"""
     assert text(blockers_lines([entry], NOW)) == told
-    assert text(findings_lines([DEAD], timedelta(0), NOW, [entry])).endswith(told.strip("\n").replace("\n", "\n  "))
+    assert text(findings_lines([DEAD], timedelta(0), NOW, [entry])).endswith(
+        "\n  Blocked for 2.00 s (DOWNTIME): p:3306 is in downtime\n  To do: `primacy downtime end p:3306`"
+    )
     assert "unknown" in text(findings_lines([DEAD], timedelta(0), NOW, None))
 
 

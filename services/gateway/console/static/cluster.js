@@ -56,7 +56,7 @@ export function clusterView(name, selected) {
 
 function subtitle(cluster, id) {
   const primary = get('primary', id);
-  const since = primary?.epoch > 1 ? `, primary since ${ago(primary.since)}` : '';
+  const since = primary?.epoch > 1 ? `, promoted ${ago(primary.since)}` : '';
   return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}`;
 }
 
@@ -234,13 +234,13 @@ const version = (servers) =>
 /** Return the result of the last dry run of a failover. It is the only statement of this page about the loss. */
 function rehearsal({ health, primary, running, loss: outlook }) {
   if (!primary || running) return null;
-  const { successor, expectedOutage, loss } = health?.rehearsal ?? {};
+  const { successor, loss } = health?.rehearsal ?? {};
   const isReady = conditionOf(health, 'failover_ready').status === 'true';
   return h(
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
-    successor && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(successor)), ' would take over.', expectedOutage && ` The last failover took ${span(duration(expectedOutage))}.`),
+    successor && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(successor)), ' would take over.'),
     lossNotice(loss),
     lastPromotion(health),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
@@ -251,9 +251,8 @@ function rehearsal({ health, primary, running, loss: outlook }) {
 function lastPromotion(health) {
   const { lastPromotion: last, drill } = health ?? {};
   const when = (time) => new Date(time).toLocaleString();
-  const least = last?.kind === 'RECOVERY_KIND_SWITCHOVER' ? '' : 'at least ';
   const sentences = [
-    last && `The last real promotion was on ${when(last.publishTime)}${last.stall ? `, without writes for ${least}${span(duration(last.stall))}` : ''}.`,
+    last && `The last promotion was ${ago(Date.parse(last.publishTime))}${last.stall ? `, with ${span(duration(last.stall))} without writes` : ''}.`,
     drill?.problem && `The drill of ${when(drill.lastTime)}: ${drill.problem}.`,
     drill?.nextTime && `The next drill is on ${when(drill.nextTime)}.`,
   ].filter(Boolean);

@@ -170,10 +170,12 @@ function lagOf(replicas) {
   return Math.max(0, ...lags.map((source) => source.lag - (source.delay ?? 0)));
 }
 
+const NOT_READY = { 'anti-flapping': 'is on hold', 'recovery-blocked': 'is blocked', 'failover-refused': 'is not possible' };
+
 /** Return what a failover would do now, as the end of a sentence. */
 function outlook(health) {
   const ready = conditionOf(health, 'failover_ready');
-  if (ready.status === 'false') return { word: `is not ready: ${ready.reason?.replaceAll('-', ' ')}`, good: Boolean(ready.accepted) };
+  if (ready.status === 'false') return { word: NOT_READY[ready.reason] ?? `is not ready: ${ready.reason?.replaceAll('-', ' ')}`, good: Boolean(ready.accepted) };
   if (ready.status !== 'true') return { word: 'is not known to work', good: false };
   if (!health.rehearsal) return { word: 'is not rehearsed', good: true };
   const isLossless = health.rehearsal.loss?.state === 'STATE_PROVEN_NONE';

@@ -36,7 +36,7 @@ export function timeline(id, primary, recoveries) {
     { class: 'timeline', 'aria-label': 'Timeline' },
     h('header', null, h('h2', null, 'Timeline'), Object.keys(RANGES).map((name) => h('button', { key: name, type: 'button', class: 'chip', 'aria-pressed': String(name === chosen), onclick: choose(name) }, name))),
     row('Primary', terms(primary, recoveries, start, end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, shorten(server)))),
-    row('Lag', lagChart(lags, Math.max(highest, LEAST_SCALE), at), h('span', { class: 'highest quiet' }, lags.length ? `at most ${highest ? span(highest) : '0 s'}` : 'not known')),
+    row('Lag', lagChart(lags, Math.max(highest, LEAST_SCALE), at), h('span', { class: 'highest quiet' }, lags.length ? (highest ? `at most ${span(highest)}` : 'none') : 'not known')),
     row('Events', events(recoveries, changes).filter(({ moment }) => moment >= start).map(({ moment, state, text, link }) => h('a', { class: 'event', href: link, title: `${timeText(moment)} ${text}`, style: { left: `${at(moment)}%` } }, mark(state, text)))),
     h('span'),
     h('div', { class: 'ticks quiet' }, Array.from({ length: TICKS + 1 }, (_, index) => h('span', null, index === TICKS ? 'now' : timeText(start + ((end - start) * index) / TICKS).slice(0, 5)))),

@@ -204,17 +204,6 @@ class Recovery:
         return self.terms.successor if self.terms is not None else None
 
     @property
-    def time_without_writes(self) -> timedelta | None:
-        """The measured time without writes; of a failover, since its detection. None = no server was promoted."""
-        promote = self.last_step(StepKind.PROMOTE)
-        if promote is None or promote.state is not StepState.DONE or promote.elapsed is None:
-            return None
-        if self.write_block is not None or promote.start_time is None or self.start_time is None:
-            return self.write_block
-        before = (timing.elapsed for timing in self.phases if timing.phase in ("confirm", "decide"))
-        return sum(before, promote.start_time + promote.elapsed - self.start_time)
-
-    @property
     def maybe_promoted(self) -> frozenset[InstanceKey]:
         """Servers whose promotion has no known result, because their answer or the leader was lost."""
         unanswered = (step for step in self.steps if step.kind is StepKind.PROMOTE and step.state is StepState.UNKNOWN)
