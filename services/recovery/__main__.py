@@ -20,7 +20,7 @@ from primacy.recovery.v1 import (
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.lease_holder import LeaseChecks
-from services.recovery.clients.nodes import gateway_routers
+from services.recovery.clients.nodes import GatewayClient
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
@@ -164,7 +164,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         add_audit_record=lambda record: server.audit_trail.add(record),
         open_executor=open_executor,
         logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
-        gateway_routers=partial(gateway_routers, settings),
+        gateway_routers=GatewayClient(settings).routers,
         provision=lambda keys: partial(provision, replace(inputs.reach.connection, pins=keys), reader_connection),
         telemetry=telemetry,
         hooks=inputs.hooks,

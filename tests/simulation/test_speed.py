@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Final
 
 import pytest
@@ -11,7 +12,9 @@ from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.world import Link
-from tests.simulation.round_trips import outage_s, round_trips
+from tests.simulation.round_trips import layout_of, outage_s, round_trips
+from tests.simulation.rounds import play
+from tests.simulation.scenario import Scenario
 from tests.simulation.test_promises import STRICT, THREE, run
 from tests.support.sites import SemiSync
 
@@ -80,12 +83,23 @@ def test_vanished_strict_primary_is_replaced_soon_after_a_short_failure_timeout(
     async def script(fleet: Fleet) -> None:
         members = fleet.clusters[0].members
         for member in members:
-            member.variables.net_timeout_s = 4  # What a reconciliation sets on a stock server.
+            member.variables.net_timeout_s = 9  # What a reconciliation sets on a stock server.
         await asyncio.sleep(1)
         with fleet.world.cut(members[0].host):
             assert await outage_s(fleet) < 3
 
     run(script, THREE, f"{STRICT} --failure-timeout 2s", flavor)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_reconciled_replicas_are_not_yet_reconnecting_when_a_vanished_primary_is_replaced(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        await asyncio.sleep(4)
+        with fleet.world.cut(fleet.clusters[0].members[0].host):
+            assert await outage_s(fleet) < 7  # The failure timeout, and one interval of the probes.
+
+    outcome = play(Scenario(1, replace(layout_of(flavor, "strict"), stock_channels=True)), script=script)
+    assert not outcome.violations, outcome.report()
 
 
 @pytest.mark.parametrize(("policy", "is_complete"), [("--loss lossless", True), ("", False)])

@@ -41,7 +41,7 @@ _PAUSE_S: Final = 0.005
 _HUNG_NS: Final = 10_000_000_000
 """An event loop that has not reported for this long hangs; with hundreds of findings, it was 3 s late."""
 _CHECK_S: Final = 0.02
-"""Interval between two checks of the lease in use. It is valid for up to 284 ms."""
+"""Interval between two checks of the lease in use, while its stream is late. It is valid for up to 284 ms."""
 
 
 class LeaseHolder:
@@ -76,6 +76,7 @@ class LeaseHolder:
         """Set whenever a guard checks the lease."""
         self._spoke_ns = -_HUNG_NS
         self._was_able = False
+        self._late_ns = 0
 
     @property
     def in_use(self) -> tuple[str, int, bool] | None:
@@ -87,6 +88,11 @@ class LeaseHolder:
         if state is None or now_ns - self._used_ns > _IN_USE_NS or now_ns - self._spoke_ns > _HUNG_NS:
             return None
         return self._session_id, state.token, self._was_able
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the stream has not extended the lease within a third of the time for which it was valid."""
+        return self._clock_ns() >= self._late_ns
 
     def note_checked(self, state: LeaseState) -> None:
         """Record a newer validity of the lease; callable from one other thread."""
@@ -202,7 +208,8 @@ class LeaseHolder:
             self._set(state)
 
     def _set(self, state: LeaseState) -> None:
-        before, self._state = self._state, state
+        before, self._state, now_ns = self._state, state, self._clock_ns()
+        self._late_ns = now_ns + (state.valid_until_ns - now_ns) // 3
         if before is None or (before.lease_seq, before.draining) != (state.lease_seq, state.draining):
             self._changed()
 
@@ -256,6 +263,8 @@ class LeaseChecks:
             in_use = self._holder.in_use
             if in_use is None:
                 self._holder.used.wait(_KEEP_ALIVE_S)  # Polling instead took 0.5 % of a core on an idle node.
+                continue
+            if not self._holder.is_late:  # Fifty calls a second would take a tenth of a core from a failover.
                 continue
             session_id, token, able = in_use
             state = checker(channel, session_id)(token, able)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import http.client
 import shutil
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
@@ -28,7 +29,7 @@ from services.recovery.core.health import group
 from services.recovery.core.hooks import HookPoint, Hooks, RunProgram
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.assembly import OpenChannel
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.system import in_thread
 
@@ -37,6 +38,8 @@ T = TypeVar("T")
 _CALL_S: Final = 3.0
 _GROUP_INTERVAL_S: Final = 1.0
 _NODE_INTERVAL_S: Final = 3.0
+_CONNECTION_S: Final = 30.0
+"""How long a connection to the gateway is used: only a new one shows that it accepts clients, and its certificate."""
 
 
 class Logins(Protocol):
@@ -211,33 +214,53 @@ async def _or_none(call: Awaitable[T]) -> T | None:
         return None
 
 
-async def gateway_routers(settings: RecoverySettings) -> Mapping[str, str] | None:
-    """Return the state of each router that the gateway of this node knows; None if that gateway is not healthy."""
-    if not settings.gateway_endpoint:
-        return {}
-    if await _get(settings, "/health") is None:
+class GatewayClient:
+    """Reads from the gateway of this node, one call at a time. A TLS handshake for each took 2 % of a core."""
+
+    def __init__(self, settings: RecoverySettings) -> None:
+        self._settings = settings
+        self._connection: http.client.HTTPConnection | None = None
+        self._connected_s = 0.0
+
+    async def routers(self) -> Mapping[str, str] | None:
+        """Return the state of each router that the gateway knows; None if the gateway is not healthy."""
+        return await in_thread(self._routers) if self._settings.gateway_endpoint else {}
+
+    def _routers(self) -> Mapping[str, str] | None:
+        if monotonic_s() >= self._connected_s + _CONNECTION_S:
+            self.close()
+        may_be_closed = self._connection is not None
+        if self._get("/health") is None and (not may_be_closed or self._get("/health") is None):
+            return None
+        lines = (self._get("/routers") or "").splitlines()
+        return {name: state for name, _, state in (line.partition(" ") for line in lines)}
+
+    def _get(self, path: str) -> str | None:
+        """Return the body of a response; None unless its status is 200, and then the connection is closed."""
+        with suppress(OSError, ValueError, http.client.HTTPException):
+            connection = self._connection or self._connect()
+            connection.request("GET", path, headers={"Host": "localhost"})
+            with connection.getresponse() as response:
+                if response.status == http.HTTPStatus.OK:
+                    return response.read().decode()
+        self.close()
         return None
-    lines = (await _get(settings, "/routers") or "").splitlines()
-    return {name: state for name, _, state in (line.partition(" ") for line in lines)}
 
-
-async def _get(settings: RecoverySettings, path: str) -> str | None:
-    """Return the body of a response of the gateway; None unless its status is 200."""
-    host, _, port = settings.gateway_endpoint.rpartition(":")
-    try:
-        context = None
-        if settings.tls_enabled:
-            authorities, key, chain = settings.tls_files
+    def _connect(self) -> http.client.HTTPConnection:
+        endpoint, self._connected_s = self._settings.gateway_endpoint, monotonic_s()
+        if self._settings.tls_enabled:
+            authorities, key, chain = self._settings.tls_files
             context = ssl.create_default_context(cafile=authorities)
             context.load_cert_chain(chain, key)
-        async with asyncio.timeout(_CALL_S):
-            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context)
-            with closing(writer):
-                writer.write(f"GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())  # HTTP/1.0 has no chunks.
-                head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
-                return body if head.startswith("HTTP/1.1 200") else None
-    except (OSError, ValueError):
-        return None
+            self._connection = http.client.HTTPSConnection(endpoint, timeout=_CALL_S, context=context)
+        else:
+            self._connection = http.client.HTTPConnection(endpoint, timeout=_CALL_S)
+        return self._connection
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
 
 
 def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:

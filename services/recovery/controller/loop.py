@@ -43,7 +43,7 @@ from services.recovery.core.model.finding import BlockedFinding, Finding, GateSt
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -52,6 +52,8 @@ log = logging.getLogger(__name__)
 
 _TICK_S: Final = 1.0
 _CROWDED_TICK_S: Final = 0.1
+_SKIPPING_S: Final = 0.3
+"""How long a follower decides nothing after a failover has begun."""
 _MOST_PUBLISHING: Final = 16
 """Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each
 would be repeated only after a pause. After a start, thousands are due at once."""
@@ -84,6 +86,7 @@ class RecoveryApp:
         self._pace = SurveyPace()
         self._places = StartSlots()
         self._is_crowded = False
+        self._skipping_since_s: float | None = None
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
         self._handled_findings: dict[InstanceKey, Finding] = {}
@@ -118,6 +121,8 @@ class RecoveryApp:
     async def _consider(self) -> bool:
         """Handle new findings, then check all clusters if this is due; return whether it was."""
         self._detecting.reconcile()
+        if self._may_skip():
+            return True
         if self.node.lease.draining and self._recoveries.idle:
             self.node.lease.schedule_release()
         everything = self._pace.is_due
@@ -136,6 +141,19 @@ class RecoveryApp:
                 log.exception("recovery.survey_failed")
             self._pace.end()
         return everything
+
+    def _may_skip(self) -> bool:
+        """Return whether a check can wait a moment, because it would only compete with a failover.
+
+        The decisions of a follower are only shown. A failover changes what they depend on about twenty times.
+        """
+        if self._state.leadership.local or self.node.lease.draining or not self._state.is_failing_over(utc_now()):
+            self._skipping_since_s = None
+            return False
+        if self._skipping_since_s is None:
+            self._skipping_since_s = monotonic_s()
+            asyncio.get_running_loop().call_later(_SKIPPING_S, self._consider_soon)
+        return monotonic_s() < self._skipping_since_s + _SKIPPING_S
 
     async def _act_on_news(self) -> None:
         """Decide about the clusters with a new finding or answer, and about those that had to wait for a slot."""

@@ -36,6 +36,8 @@ T = TypeVar("T")
 _EVER: Final = datetime.max.replace(tzinfo=UTC)
 _FAILOVER: Final = timedelta(seconds=2)
 """Most failovers end within this time."""
+_UNCONFIRMED: Final = ("UNREACHABLE_PRIMARY", "UNREACHABLE_CO_PRIMARY")
+"""The findings about a dead primary until its replicas have confirmed the failure."""
 _WHOLE: Final = ""
 """Key for the versions of all clusters."""
 
@@ -132,7 +134,8 @@ class NodeState:
 
     def is_failing_over(self, now: datetime) -> bool:
         """Return whether a server has just failed, or a recovery has just begun: other work should wait."""
-        detected = (finding.detect_time for finding in self.findings.values() if finding.actionable)
+        failed = (finding for finding in self.findings.values() if finding.actionable or finding.kind in _UNCONFIRMED)
+        detected = (finding.detect_time for finding in failed)
         begun = (self.records[recovery_id].recovery.start_time for recovery_id in self._open)
         return any(time is not None and abs(now - time) < _FAILOVER for time in (*detected, *begun))
 

@@ -600,7 +600,9 @@ class SetChannelTimers(Operation, frozen=True):
             *([] if dialect.mariadb else [f"{word}_RETRY_COUNT = 8640000"]),  # MySQL 8.4 gives up after 10 attempts.
         ]
         timeout = f"SET GLOBAL {dialect.net_timeout_variable} = {self.net_timeout.total_seconds():.0f}"
-        return change_channel(dialect, self.channel, *options), timeout
+        # A stopping IO thread of MariaDB logs in to its source to end the dump thread, and waits 5 s for a silent one.
+        kill_timeout = ["SET GLOBAL rpl_semi_sync_slave_kill_conn_timeout = 1"] if dialect.mariadb else []
+        return change_channel(dialect, self.channel, *options), timeout, *kill_timeout
 
     def apply(self, instance: Instance) -> Instance:
         settings = instance.settings and replace(instance.settings, replica_net_timeout=self.net_timeout)

@@ -27,7 +27,7 @@ from services.recovery.execute.session import Ahead
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -79,13 +79,21 @@ def promote(work: AnyWork) -> StepResult:
     began = monotonic_s()
     if state.channels and not in_pair:
         work.remember_account(state.channels[0].name)
-    # A stop would wait for an IO thread that is still connecting to a silent host; a later step removes the channel.
-    is_stopping = not in_pair and any(channel.io_state is ThreadState.CONNECTING for channel in state.channels)
+    is_stopping = not in_pair and any(_is_stopping(work, channel) for channel in state.channels)
     problem = "its IO thread has not stopped yet" if is_stopping else _send_without_waiting(work, rest, in_pair=in_pair)
     reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
     outcome = f"writable; but {problem}" if problem else "writable"
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
     return replace(result, since=timedelta(seconds=monotonic_s() - began))
+
+
+def _is_stopping(work: AnyWork, channel: ReplicationChannel) -> bool:
+    """Return whether a stop would wait for an IO thread that connects to a silent host; a later step removes it.
+
+    A frozen semi-synchronous thread of MariaDB connects once more before it ends, and is shown as running meanwhile.
+    """
+    is_frozen = work.command.recovery.kind.counts_as_promotion and channel.source == work.command.source
+    return channel.io_state is ThreadState.CONNECTING or (is_frozen and channel.io_state is ThreadState.ON)
 
 
 def _channel_operations(work: AnyWork, state: Instance) -> Operations:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from functools import reduce
+from functools import lru_cache, reduce
 from operator import or_
 from types import GenericAlias
 from typing import Any, Final
@@ -356,7 +356,16 @@ def stop_to_proto(stop: InterruptedStep) -> journal_pb2.Stop:
 
 def _step_from_record(message: journal_pb2.StepRecord) -> Step:
     hold = duration_from_proto(message.hold) if message.HasField("hold") else None
-    return step_from_proto(pb.Step.FromString(message.data), hold)
+    return (_known_step if len(message.data) <= _LONGEST_KNOWN_STEP else _step_from_bytes)(message.data, hold)
+
+
+def _step_from_bytes(encoded: bytes, hold: timedelta | None) -> Step:
+    return step_from_proto(pb.Step.FromString(encoded), hold)
+
+
+_LONGEST_KNOWN_STEP: Final = 4096
+_known_step: Final = lru_cache(maxsize=256)(_step_from_bytes)
+"""Each entry of the journal brings all steps of its recovery again, to all nodes."""
 
 
 _STANDINGS: Final = {

@@ -36,8 +36,9 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
 
-_TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1), timedelta(seconds=4))
-"""Replicas notice a silent source within the default failure timeout, and are back a second after it returns."""
+_TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1), timedelta(seconds=9))
+"""Heartbeats show a silent source within the default failure timeout. The net timeout ends after a failover has begun:
+an IO thread that is connecting to a silent host needs 2 s to stop, and under strict durability commits wait for it."""
 
 
 def reconcile(run: Run) -> Procedure[None]:

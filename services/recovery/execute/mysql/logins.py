@@ -214,6 +214,8 @@ class LoginChecks:
         now_s = time.monotonic()
         self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
         await asyncio.sleep(self._next_login_s - now_s)
+        if self._node.state.is_failing_over(utc_now()):  # A login with TLS takes 10 ms of CPU time at each end.
+            await asyncio.sleep(_TICK_S)
         session, limit = MysqlAdapter(self._settings).session(server.key), TimeLimit(_TIMEOUT)
         policy = self._node.policies.policy(server.cluster_id, server.key)
         try:
