@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench simulate simulate-raft mutants chaos faults fuzz search release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate simulate-raft mutants chaos faults fuzz search release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -48,7 +48,7 @@ HELP := "Try it: demo playground examples" \
   "Test: test test-unit test-full test-versions test-compose test-install test-helm lab stores" \
   "Search for faults: simulate faults mutants search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
-  "Measure and draw: bench console-picture demo-picture" \
+  "Measure and draw: bench benchmarks console-picture demo-picture" \
   "Release: protos packages release-stores release"
 
 help:
@@ -172,9 +172,13 @@ pools: setup default-lab ## Run the Go connector, and HikariCP behind HAProxy, t
 	@cd examples/hikari && mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=build
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples.pools
 
-bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites|planned [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000] [AGENT=1] [DURABILITY=strict]
+bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites|planned [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry|forwarder] [INSTANCES=1000,3000] [AGENT=1] [DURABILITY=strict] [RTT_MS=20] [BEFORE=commit]
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms, sites or planned" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
+
+benchmarks: RUNS = 3
+benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [BEFORE=commit] [FULL=1]
+	@TMPDIR=$(SCRATCH) RUNS=$(RUNS) $(PYTHON) -m benchmarks.publish
 
 simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1]
 	@$(PYTHON) -m tests.simulation $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS) $(if $(REPORTS),--reports $(REPORTS)))

@@ -11,9 +11,12 @@ a replica, back and forth; `positions` is the same where nobody uses GTIDs. `hap
 application behind a real HAProxy, `client` with one whose SQLAlchemy engine uses `primacy.client`. `telemetry` is
 `kill`, in turn without telemetry and with traces and metrics sent to an OpenTelemetry receiver on this machine.
 `FLAVOR=mariadb` measures MariaDB. `DURABILITY=strict` sets that policy, and each fault waits until it is in force.
+`forwarder` is `kill` with each server behind a TCP forwarder, which accepts connections and then ends them.
+
+With `RTT_MS` or `BEFORE`, nodes, servers and the application are in three sites: see `outages`.
 
 `AGENT=1` measures each flavour with and without an agent on the primary's host, with the profile and with `small`, and
-ends with a table of the medians.
+ends with a table of the medians. With an agent, the killed process frees its memory at the lowest priority.
 
 `vanish` drops every packet to and from the primary, in both directions, as after a power cut. The runs are shared out
 among MySQL and MariaDB, with and without semi-synchronous replication. Beside them, the primary of a second fleet
@@ -35,7 +38,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -45,6 +48,7 @@ import psutil
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
+from benchmarks import outages
 from benchmarks.handover import hand_over_again_and_again
 from benchmarks.late import LateFailover
 from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
@@ -69,7 +73,19 @@ _WARM_WRITES: Final = 200
 _OUTAGE_WITHIN_S: Final = 180.0
 _SPARE_BYTES: Final = 3 * 10**9  # For the replicas and the nodes.
 _AFTERWARDS_S: Final = 2.0
-_MODES: Final = ("kill", "stop", "leader", "vanish", "switchover", "positions", "haproxy", "client", "telemetry")
+_DYING_S: Final = 0.02
+_MODES: Final = (
+    "kill",
+    "stop",
+    "leader",
+    "vanish",
+    "switchover",
+    "positions",
+    "haproxy",
+    "client",
+    "telemetry",
+    "forwarder",
+)
 _SWITCHOVERS: Final = ("switchover", "positions")
 _PHASES: Final = (
     "suspect",
@@ -124,7 +140,13 @@ class Setup:
 
     async def deploy(self, lab: Lab) -> Fleet:
         """Start a fleet."""
-        fleet = await lab.deploy(_TOPOLOGY, flavor=self.flavor, semi_sync=self.semi_sync, options=self.profile.options)
+        fleet = await lab.deploy(
+            _TOPOLOGY,
+            flavor=self.flavor,
+            semi_sync=self.semi_sync,
+            options=self.profile.options,
+            behind_proxies=self.mode == "forwarder",
+        )
         await prepare(fleet, self.profile)
         return fleet
 
@@ -134,11 +156,16 @@ async def main() -> None:
     profile = _profile(os.environ.get("PROFILE") or "small")
     runs, mode = int(os.environ.get("RUNS", "10")), os.environ.get("MODE") or profile.default_mode
     flavor = os.environ.get("FLAVOR", "")
+    flavors = (Flavor(flavor),) if flavor else tuple(Flavor)
+    if os.environ.get("RTT_MS") or os.environ.get("BEFORE"):
+        if profile.name != "small" or os.environ.get("AGENT"):
+            raise SystemExit("RTT_MS and BEFORE apply to PROFILE=small without agents")
+        await outages.compare(outages.cases_of_environment(), flavors, os.environ.get("BEFORE", ""))
+        return
     if mode not in _MODES:
         raise SystemExit(f"MODE={mode} is none of {', '.join(_MODES)}")
     if mode in _SWITCHOVERS and (profile.connections or profile.resident_bytes):
         raise SystemExit(f"PROFILE={profile.name} applies to one primary, and MODE={mode} alternates between two")
-    flavors = (Flavor(flavor),) if flavor else tuple(Flavor)
     if os.environ.get("AGENT") == "1":
         await _compare_agents(profile, mode, runs, flavors)
         return
@@ -298,10 +325,12 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
         await eventually(lambda: writer.count >= _WARM_WRITES, within=30)
         figures.usage.append(await read_usage(primary) | load)
         connected = primary.connect(account=primary.credentials.app, timeout_s=_OUTAGE_WITHIN_S)
-        killed = time.time()
+        pid, killed = primary.pid, time.time()
         _FAIL.get(mode, LabInstance.kill)(primary)
         if mode == "vanish":
             killed = time.time()  # It took a moment until packets were dropped.
+        if setup.agent and mode == "kill":
+            asyncio.get_running_loop().call_later(_DYING_S, _yield_processor, pid)
         if mode == "leader":
             leader.kill()
         outage = await eventually(lambda: writer.outage(primary.endpoint), within=_OUTAGE_WITHIN_S, message=suite.logs)
@@ -328,6 +357,14 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
     figures.phases_ms["suspect"].append(_suspect_ms(recovery, killed))
     successor = next(each for each in fleet if each.endpoint == outage.first.endpoint)
     figures.lost.append(len(await writer.lost_ids(successor)))
+
+
+def _yield_processor(pid: int) -> None:
+    """Let a killed server free its memory with idle CPU time only: in production it has a host of its own."""
+    with suppress(psutil.NoSuchProcess):
+        for thread in psutil.Process(pid).threads():
+            with suppress(ProcessLookupError):
+                os.sched_setscheduler(thread.id, os.SCHED_IDLE, os.sched_param(0))
 
 
 async def _has_durability_state(node: SuiteNode, primary: LabInstance) -> bool:

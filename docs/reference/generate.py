@@ -15,6 +15,7 @@ from typing import Any, Final
 import typer
 
 from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_grants
+from docs.reference.benchmarks import benchmarks_page
 from docs.reference.wrap import GENERATED_MARK
 from services.ctl.app import app
 from services.ctl.configuration import KINDS, SETTINGS, default_of
@@ -157,6 +158,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
     "accounts.md": lambda: GENERATED_MARK + accounts_page(),
     "api.md": api_page,
     "events.md": events_page,
+    "../concepts/benchmarks.md": benchmarks_page,
 }
 
 if __name__ == "__main__":
@@ -164,4 +166,4 @@ if __name__ == "__main__":
         path.write_text(with_current_grants(path.read_text(encoding="utf-8")), encoding="utf-8")
     for name, page in PAGES.items():
         (HERE / name).write_text(page(), encoding="utf-8")
-        sys.stdout.write(f"docs/reference/{name}\n")
+        sys.stdout.write(f"{(HERE / name).resolve().relative_to(HERE.resolve().parents[1])}\n")

@@ -22,6 +22,7 @@ from services.shared.runtime.certificates import AGENT
 from tests.support.agent import Agent, require_capabilities
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
+from tests.support.forked import REPOSITORY
 from tests.support.lab import Account, Flavor, parse_topology
 from tests.support.lab.accounts import rebuild_grants
 from tests.support.lab.directory import RunDirectory, sweep
@@ -55,8 +56,13 @@ def require_privileges() -> None:
 
 
 @contextlib.asynccontextmanager
-async def deploy(layout: Layout) -> AsyncIterator[Sites]:
-    """Yield sites whose nodes monitor the cluster and whose applications write; remove everything afterwards."""
+async def deploy(layout: Layout, *, applications: bool = True, checkout: Path = REPOSITORY) -> AsyncIterator[Sites]:
+    """Yield sites whose nodes monitor the cluster and whose applications write; remove everything afterwards.
+
+    Args:
+        applications: False = the sites have neither applications nor proxies.
+        checkout: Has the code of the nodes and of the command line.
+    """
     require_privileges()
     parent = Path(tempfile.gettempdir())
     sweep(parent)
@@ -65,8 +71,10 @@ async def deploy(layout: Layout) -> AsyncIterator[Sites]:
         cleanup.callback(directory.remove)
         os.chown(directory.path, -1, SERVICE_USER)
         directory.path.chmod(0o710)
-        sites = Sites(layout, directory.path, cleanup)
+        sites = Sites(layout, directory.path, cleanup, checkout)
         await sites.install()
+        if applications:
+            await sites.start_applications()
         yield sites
 
 
@@ -81,7 +89,7 @@ class Sites:
 
     direct: Application
 
-    def __init__(self, layout: Layout, directory: Path, cleanup: contextlib.AsyncExitStack) -> None:
+    def __init__(self, layout: Layout, directory: Path, cleanup: contextlib.AsyncExitStack, checkout: Path) -> None:
         self.layout = layout
         self.directory = directory
         self._distribution = find_distribution(layout.flavor)
@@ -97,6 +105,7 @@ class Sites:
         self._workstation = self.network.add_host(_WORKSTATION)
         self._etc = directory / "etc"
         self._cleanup = cleanup
+        self._checkout = checkout
         # Applications are closed after the servers and proxies, whose end interrupts commits that wait.
         self._applications = cleanup.enter_context(contextlib.ExitStack())
 
@@ -108,6 +117,8 @@ class Sites:
         await self.require(f"name set {primary} {CLUSTER}")
         if self.layout.fleet_policy:
             await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
+
+    async def start_applications(self) -> None:
         for site in SITES:
             host = self.network.add_host(address(site, 2))
             self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
@@ -118,7 +129,7 @@ class Sites:
         for proxy in self.proxies:
             self._start_application(proxy.host, LOCAL_PROXY)
         await eventually(lambda: self.ledger.writes, within=_START_S, message=self._log_tails)
-        self.direct = self._start_application(self.proxies[0].host, primary.host.address)
+        self.direct = self._start_application(self.proxies[0].host, self.servers[0].host.address)
 
     async def command(self, line: str) -> Done:
         """Run `primacy LINE` on the workstation, as an administrator."""
@@ -129,7 +140,10 @@ class Sites:
             "PRIMACY_CTL_TLS_CA_FILE": f"{self._etc}/ca.pem",
         }
         return await primacy(
-            *shlex.split(line), environment=environment if self.nodes else {}, namespace=self._workstation.namespace
+            *shlex.split(line),
+            environment=environment if self.nodes else {},
+            namespace=self._workstation.namespace,
+            checkout=self._checkout,
         )
 
     async def require(self, line: str) -> str:
@@ -317,7 +331,9 @@ class Sites:
         for site in SITES:
             environment = node_environment(site, self._etc, self.credentials, seed.endpoint) | settings
             host = self.network.add_host(node_address(site))
-            node = Node(site, host, self.directory / site, environment, Api(self._workstation, site, tls))
+            node = Node(
+                site, host, self.directory / site, environment, Api(self._workstation, site, tls, self._checkout)
+            )
             self.nodes.append(node)
             self._cleanup.callback(node.signal, signal.SIGKILL)
             self._cleanup.callback(node.api.close)

@@ -10,10 +10,14 @@ import contextlib
 import ctypes
 import itertools
 import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from tests.support.lab.errors import MissingPrerequisite
+from tests.support.sites import delay_line
 from tests.support.sites.programs import program, run
 
 SITES: Final = ("dc1", "dc2", "dc3")
@@ -134,6 +138,34 @@ class Network:
             yield
         finally:
             self._router.configure(*(f"rule delete {rule}" for rule in reversed(rules)))
+
+    @contextlib.contextmanager
+    def delayed(self, round_trip_s: float) -> Iterator[None]:
+        """Delay all packets between two sites by half of this time; packets on their way at the end are lost."""
+        device, table = delay_line.DEVICE, 100
+        rules = [
+            f"priority 300 iif {device} lookup main",
+            *(
+                f"priority 301 from {subnet(sender)} to {subnet(receiver)} lookup {table}"
+                for sender, receiver in itertools.permutations(SITES, 2)
+            ),
+        ]
+        with self._router.entered():
+            command = (sys.executable, "-I", delay_line.__file__, str(round_trip_s / 2))
+            line = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        with line:
+            assert line.stdout is not None
+            if not line.stdout.readline():
+                raise MissingPrerequisite("a delay between sites needs /dev/net/tun")
+            self._router.configure(
+                f"link set {device} up txqueuelen 10000",
+                f"route add default dev {device} table {table}",
+                *(f"rule add {rule}" for rule in rules),
+            )
+            try:
+                yield
+            finally:
+                self._router.configure(*(f"rule delete {rule}" for rule in reversed(rules)))
 
     def close(self) -> None:
         for host in (*self._hosts, self._router):

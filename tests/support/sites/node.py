@@ -23,7 +23,7 @@ from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from tests.support.forked import ForkedProcess
+from tests.support.forked import REPOSITORY, ForkedProcess
 from tests.support.lab import Credentials
 from tests.support.sites.network import SITES, Host, address
 
@@ -74,6 +74,7 @@ class Node:
                     self._directory / service,
                     namespace=self._host.namespace,
                     user=SERVICE_USER,
+                    checkout=self.api.checkout,
                 )
 
     def signal(self, number: signal.Signals, services: Iterable[str] = SERVICES) -> None:
@@ -87,9 +88,14 @@ class Node:
 
 
 class Api:
-    """The public API of one node over HTTPS. Every call may raise `NodeUnavailable`."""
+    """The public API of one node over HTTPS. Every call may raise `NodeUnavailable`.
 
-    def __init__(self, client: Host, site: str, tls: ssl.SSLContext) -> None:
+    Attributes:
+        checkout: Has the code that the node runs. Fields that only another version has are ignored.
+    """
+
+    def __init__(self, client: Host, site: str, tls: ssl.SSLContext, checkout: Path = REPOSITORY) -> None:
+        self.checkout = checkout
         self._client = client
         self._address = node_address(site)
         self._connection = http.client.HTTPSConnection(self._address, SERVICES["gateway"], timeout=5, context=tls)
@@ -167,7 +173,8 @@ class Api:
 
     async def _call(self, method: str, response: _ResponseT, **request: object) -> _ResponseT:
         path = f"/{response.DESCRIPTOR.file.package}.{method}"
-        return json_format.Parse(await asyncio.to_thread(self._post, path, json.dumps(request)), response)
+        body = await asyncio.to_thread(self._post, path, json.dumps(request))
+        return json_format.Parse(body, response, ignore_unknown_fields=self.checkout != REPOSITORY)
 
     def _post(self, path: str, request: str) -> bytes:
         with self._lock, self._client.entered():

@@ -1,0 +1,254 @@
+"""Write outages in three sites, as root: `RTT_MS=0,20 DURABILITY=semi-sync,strict python -m benchmarks.failover`.
+
+Each site has a node with TLS, as the installation page describes it, and a server with stock replication timers. Every
+packet between two sites is delayed by half of `RTT_MS`. The application and the leading node are in the site of the
+primary, so that each of their statements to a replica crosses sites. One cluster goes through all cases: the failed
+primary returns, and the next fault waits until the cluster is healthy.
+
+The fault follows an acknowledged write at once. The outage lasts until another server acknowledges one. The application
+has a connection to each server, as a pool or a proxy does.
+
+`MODE` is `kill` or `vanish`, `TIMEOUT_S` the failure timeout. `BEFORE=commit` measures the services of that commit too,
+in turn with those of this checkout. `python -m benchmarks.outages` measures the cases of the benchmarks page.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import os
+import signal
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final, TypeVar
+
+import pymysql
+from primacy.recovery.v1 import health_pb2, recovery_pb2
+from pymysql.cursors import DictCursor
+
+from benchmarks.checkouts import checkout_of
+from benchmarks.report import percentile, progress, report, report_value, table
+from tests.support.eventually import eventually
+from tests.support.forked import REPOSITORY
+from tests.support.lab import Flavor
+from tests.support.sites import CLUSTER, SITES, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
+from tests.support.sites.network import Host, address
+from tests.support.sites.node import Api, NodeUnavailable
+from tests.support.sites.server import connect
+
+BENCH: Final = "failover"
+FAULTS: Final = ("kill", "vanish")
+DEFAULT_TIMEOUT_S: Final = 6
+_WRITING_S: Final = 1.5
+"""How long the application writes before a fault. A new leader opens its sessions at the replicas within a second."""
+_PAUSE_S: Final = 0.004
+_PATIENCE_S: Final = 120
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A fault of the primary, and the conditions under which it happens."""
+
+    fault: str = "kill"
+    durability: str = "semi-sync"
+    rtt_ms: int = 0
+    timeout_s: int = DEFAULT_TIMEOUT_S
+
+    def __str__(self) -> str:
+        fault = "kill -9" if self.fault == "kill" else f"host vanishes, failure timeout {self.timeout_s} s"
+        return f"{fault}, {self.durability}" + (f", sites {self.rtt_ms} ms apart" if self.rtt_ms else "")
+
+
+@dataclass
+class Figures:
+    """What the runs of one case gave."""
+
+    outages_ms: list[float] = field(default_factory=list)
+    phases_ms: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+    lost_count: int = 0
+
+
+def cases_of_environment() -> dict[Case, int]:
+    """Return each case that the variables select, with its number of runs."""
+    fault, timeout_s = os.environ.get("MODE") or "kill", int(os.environ.get("TIMEOUT_S") or DEFAULT_TIMEOUT_S)
+    if fault not in FAULTS:
+        raise SystemExit(f"with RTT_MS or BEFORE, MODE={fault} is none of {', '.join(FAULTS)}")
+    durabilities = (os.environ.get("DURABILITY") or "semi-sync").split(",")
+    delays_ms = map(int, (os.environ.get("RTT_MS") or "0").split(","))
+    cases = (Case(fault, name, rtt_ms, timeout_s) for name, rtt_ms in itertools.product(durabilities, delays_ms))
+    return dict.fromkeys(cases, int(os.environ.get("RUNS") or "10"))
+
+
+def published_cases(runs: int) -> dict[Case, int]:
+    """Return the cases of the benchmarks page. Those that wait for a timeout get a third of the runs."""
+    kills = (Case("kill", name, rtt_ms) for name in ("semi-sync", "strict") for rtt_ms in (0, 20))
+    losses = (Case("vanish", "semi-sync"), Case("vanish", "strict"), Case("vanish", "strict", timeout_s=2))
+    cases = dict.fromkeys(kills, runs) | dict.fromkeys(losses, math.ceil(runs / 3))
+    return dict(sorted(cases.items(), key=lambda item: item[0].durability))  # The policy changes only once.
+
+
+async def compare(cases: dict[Case, int], flavors: Sequence[Flavor], before: str = "") -> None:
+    """Measure so many runs of each case, also with the services of an earlier commit; end with a table of medians."""
+    checkouts = {"before": checkout_of(before), "now": REPOSITORY} if before else {"now": REPOSITORY}
+    columns = {
+        f"{flavor.value} {code}": await _measure(cases, flavor, code, checkout)
+        for flavor, (code, checkout) in itertools.product(flavors, checkouts.items())
+    }
+    rows = (
+        [str(case), str(runs), *(f"{percentile(column[case].outages_ms, 0.5):.0f}" for column in columns.values())]
+        for case, runs in cases.items()
+    )
+    table(["median write outage, ms", "runs", *columns], *rows)
+
+
+async def _measure(cases: dict[Case, int], flavor: Flavor, code: str, checkout: Path) -> dict[Case, Figures]:
+    progress(f"installing three sites: {flavor.value} {code}")
+    layout = Layout(BENCH, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True)
+    measured = {case: Figures() for case in cases}
+    async with deploy(layout, applications=False, checkout=checkout) as sites:
+        clients = {site: sites.network.add_host(address(site, 2)) for site in SITES}
+        facts = {"flavor": flavor.value, "version": await sites.servers[0].variable("version"), "code": code}
+        await sites.require("setting set brake.recoveries 0 --reason benchmark")
+        in_force = ""
+        for case, figures in measured.items():
+            policy = f"--durability {case.durability} --failure-timeout {case.timeout_s}s --block-period 1s"
+            if policy != in_force:
+                await sites.require(f"policy set {CLUSTER} {policy} --rebuild-automatically --reason benchmark")
+                in_force = policy
+            for _ in range(cases[case]):
+                await _run(sites, case, clients, figures)
+                progress(f"{case}: {figures.outages_ms[-1]:.0f} ms")
+            conditions = facts | asdict(case)
+            report(BENCH, "sites", "write_outage_ms", figures.outages_ms, **conditions)
+            for phase, times_ms in figures.phases_ms.items():
+                report(BENCH, "sites", f"phase_{phase}_ms", times_ms, **conditions)
+            report_value(BENCH, "sites", "lost_acknowledged_writes", figures.lost_count, **conditions)
+    return measured
+
+
+async def _run(sites: Sites, case: Case, clients: dict[str, Host], figures: Figures) -> None:
+    for server in sites.servers:
+        if not server.running:
+            await server.start()
+    await _await(sites, lambda: _is_ready(sites, case))
+    primary = await sites.primary()
+    if not await sites.nodes[SITES.index(primary.site)].api.leads():
+        await sites.require(f"consensus transfer {primary.site}")
+        await _await(sites, lambda: _is_ready(sites, case))
+    with contextlib.ExitStack() as undo:
+        application = undo.enter_context(contextlib.closing(_Application(sites, clients[primary.site])))
+        if case.rtt_ms:
+            undo.enter_context(sites.network.delayed(case.rtt_ms / 1000))
+        await asyncio.to_thread(application.write_to, primary)
+        if case.fault == "kill":
+            primary.signal(signal.SIGKILL)
+        else:
+            undo.enter_context(sites.network.cut_off(primary.host.address))
+        start_time = time.time()
+        successor, end_time = await asyncio.to_thread(application.await_successor, primary)
+        failover = await _await(sites, lambda: _ended_failover(sites, start_time))
+    figures.outages_ms.append((end_time - start_time) * 1e3)
+    figures.lost_count += len(application.acknowledged - await successor.rows())
+    for phase in failover.phases:
+        figures.phases_ms[phase.phase].append(phase.elapsed.ToNanoseconds() / 1e6)
+    if case.fault == "kill":
+        await primary.kill()
+
+
+async def _is_ready(sites: Sites, case: Case) -> bool:
+    """Return whether the cluster is healthy, and its primary waits as the durability requires."""
+    health = await sites.call(Api.health)
+    assert health.verdict == health_pb2.VERDICT_HEALTHY, health.summary
+    primary = await sites.primary()
+    side = "master" if primary.mariadb else "source"
+    waits_for_ever = int(await primary.variable(f"rpl_semi_sync_{side}_timeout")) > _PATIENCE_S * 1000
+    waits = await primary.variable(f"rpl_semi_sync_{side}_enabled") == "1"
+    return case.durability == "async" or (waits and waits_for_ever == case.durability.startswith("strict"))
+
+
+async def _ended_failover(sites: Sites, since_time: float) -> recovery_pb2.Recovery:
+    failovers = [
+        recovery
+        for recovery in await sites.call(Api.recoveries)
+        if recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY and recovery.HasField("end_time")
+        if recovery.start_time.ToNanoseconds() / 1e9 > since_time
+    ]
+    assert failovers, "no failover has ended"
+    return failovers[0]
+
+
+async def _await(sites: Sites, condition: Callable[[], Awaitable[_T]]) -> _T:
+    try:
+        return await eventually(condition, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+    except AssertionError:
+        progress(f"logs: {sites.copy_logs(BENCH)}\n{(await sites.command('status')).out}")
+        raise
+
+
+class _Application:
+    """Has a connection to each server, and records the rows that were acknowledged. Its methods block."""
+
+    def __init__(self, sites: Sites, host: Host) -> None:
+        self.acknowledged: set[int] = set()
+        self._row_ids = sites.ledger.row_ids
+        self._host, self._account = host, sites.credentials.app
+        self._connections = {server: self._connect(server) for server in sites.servers}
+
+    def _connect(self, server: Server) -> pymysql.Connection[DictCursor]:
+        return connect(self._host, server.host.address, self._account, _PATIENCE_S)
+
+    def write_to(self, primary: Server) -> None:
+        """Write for a while, and return right after an acknowledgement."""
+        end_s = time.monotonic() + _WRITING_S
+        while time.monotonic() < end_s:
+            time.sleep(_PAUSE_S)
+            self._insert(primary)
+
+    def await_successor(self, failed: Server) -> tuple[Server, float]:
+        """Try all other servers side by side; return the first that acknowledges a write, and the Unix time of that."""
+        acknowledgements: list[tuple[Server, float]] = []
+        has_ended = threading.Event()
+
+        def offer(server: Server) -> None:
+            while not has_ended.wait(_PAUSE_S):
+                with contextlib.suppress(*SQL_ERRORS):
+                    self._insert(server)
+                    acknowledgements.append((server, time.time()))
+                    has_ended.set()
+
+        others = [server for server in self._connections if server is not failed]
+        threads = [threading.Thread(target=offer, args=(server,), daemon=True) for server in others]
+        for thread in threads:
+            thread.start()
+        has_ended.wait(_PATIENCE_S)
+        has_ended.set()
+        for thread in threads:
+            thread.join()
+        assert acknowledgements, f"no server took a write within {_PATIENCE_S} s"
+        return acknowledgements[0]
+
+    def _insert(self, server: Server) -> None:
+        if not self._connections[server].open:
+            self._connections[server] = self._connect(server)
+        with self._connections[server].cursor() as cursor:
+            row = next(self._row_ids)
+            cursor.execute(f"INSERT INTO app.writes (id) VALUES ({row})")
+        self.acknowledged.add(row)
+
+    def close(self) -> None:
+        for connection in self._connections.values():
+            with contextlib.suppress(*SQL_ERRORS):
+                connection.close()
+
+
+if __name__ == "__main__":
+    asyncio.run(
+        compare(published_cases(int(os.environ.get("RUNS") or "3")), list(Flavor), os.environ.get("BEFORE", ""))
+    )

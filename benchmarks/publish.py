@@ -1,0 +1,75 @@
+"""Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes that page: `make benchmarks`, as root.
+
+The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
+every benchmark succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages are measured in
+turn, and `FULL=1` adds the benchmarks that take long.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import subprocess
+import sys
+import time
+from datetime import UTC, datetime
+from typing import Final
+
+import psutil
+
+from benchmarks.checkouts import commit_of
+from benchmarks.report import progress
+from docs.reference.benchmarks import PAGE, RESULTS, benchmarks_page
+
+_Benchmark = tuple[str, str, dict[str, str]]
+"""The section of the page, the module of the benchmark, and its variables."""
+
+_QUICK: Final[tuple[_Benchmark, ...]] = (
+    ("outages", "outages", {}),
+    ("round_trips", "round_trips", {}),
+    ("idle", "idle", {"SECONDS": "10"}),
+    ("fleet", "fleet", {"INSTANCES": "10000", "MODE": "cost,kill", "SECONDS": "5"}),
+)
+_FULL: Final[tuple[_Benchmark, ...]] = (
+    *_QUICK[:2],
+    ("idle", "idle", {"SECONDS": "60"}),
+    ("fleet", "fleet", {"INSTANCES": "1000,3000,10000", "MODE": "cost,kill", "SECONDS": "20"}),
+    ("agent", "failover", {"PROFILE": "large", "AGENT": "1"}),
+    *(("paths", "failover", {"MODE": mode}) for mode in ("client", "haproxy", "forwarder", "leader")),
+    ("planned", "planned", {}),
+)
+_SELECTING: Final = ("MODE", "PROFILE", "FLAVOR", "AGENT", "DURABILITY", "RTT_MS", "INSTANCES", "BEFORE")
+"""Variables of the caller that would select something other than the page states."""
+
+
+def main() -> None:
+    """Run the benchmarks; exit with the name of the first that fails."""
+    is_full, before = os.environ.get("FULL") == "1", os.environ.get("BEFORE", "")
+    machine = {
+        "section": "machine",
+        "date": f"{datetime.now(UTC):%Y-%m-%d}",
+        "commit": commit_of("HEAD"),
+        "before": before and commit_of(before),
+        "cores": len(os.sched_getaffinity(0)),
+        "memory_gib": round(psutil.virtual_memory().total / 2**30),
+        "python": platform.python_version(),
+        "busy_percent": round(psutil.cpu_percent(interval=1)),
+    }
+    inherited = {name: value for name, value in os.environ.items() if name not in _SELECTING}
+    lines: list[object] = [machine]
+    for section, module, variables in _FULL if is_full else _QUICK:
+        environment = inherited | variables | ({"BEFORE": before} if module == "outages" else {})
+        command, start_s = (sys.executable, "-m", f"benchmarks.{module}"), time.monotonic()
+        run = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
+        if run.returncode:
+            raise SystemExit(f"benchmarks.{module} failed; the page is unchanged")
+        lines += ({"section": section, **json.loads(line)} for line in run.stdout.splitlines())
+        progress(f"{section}: {time.monotonic() - start_s:.0f} s")
+    RESULTS.write_text("".join(f"{json.dumps(line)}\n" for line in lines), encoding="utf-8")
+    PAGE.write_text(page := benchmarks_page(), encoding="utf-8")
+    sys.stdout.write(page)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,295 @@
+"""Generates the benchmarks page from the output of `make benchmarks`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from docs.reference.wrap import GENERATED_MARK, wrapped
+
+PAGE: Final = Path(__file__).parents[1] / "concepts/benchmarks.md"
+RESULTS: Final = Path(__file__).parents[2] / "benchmarks/results.jsonl"
+
+Line = Mapping[str, Any]
+
+_FLAVORS: Final = {"mysql": "MySQL", "mariadb": "MariaDB"}
+_SERVICES: Final = ("consensus", "discovery", "analysis", "recovery", "gateway", "all")
+_IDLE_PERCENT: Final = 15
+"""Use of the processor before the run, above which the page warns of its figures."""
+_PHASES: Final = {
+    "confirm": "the replicas are probed",
+    "decide": "the nodes agree, and the gates are checked",
+    "register": "the recovery is committed",
+    "plan": "the replicas are frozen, and one is chosen",
+    "drain": "the choice is committed, and the relay log applied",
+    "promote": "the replica becomes writable",
+    "publish": "the new primary is committed",
+    "repoint": "the other replica follows it",
+}
+_PATHS: Final = {
+    "client": ("write_outage_behind_client_ms", "the application uses [the Python client](../how-to/applications.md)"),
+    "haproxy": ("write_outage_behind_haproxy_ms", "the application connects through HAProxy"),
+    "forwarder": ("write_outage_ms", "the servers are behind TCP forwarders"),
+    "leader": ("write_outage_ms", "the leading node dies with the primary"),
+}
+_FURTHER: Final = {
+    "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
+    "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
+    "failover MODE=stop": "a primary that hangs, and what it acknowledges when it continues",
+    "sites": "sites that are cut off, short network outages, and virtual IPs",
+    "alarms": "false alarms during backups and schema changes",
+    "consensus": "writes, elections and snapshots of the Raft group",
+    "probe": "the cost of a probe",
+    "analysis": "the cost of the rules",
+    "routing": "the cost of 50 load balancers",
+    "console": "the cost of 200 open pages",
+}
+
+
+def benchmarks_page() -> str:
+    """Return the page; a section without results names the command that measures it."""
+    lines = [json.loads(line) for line in RESULTS.read_text(encoding="utf-8").splitlines()]
+    (machine,) = _where(lines, section="machine")
+    blocks = (
+        *_introduction(machine),
+        *_outages(_where(lines, section="outages"), machine["before"]),
+        *_round_trips(_where(lines, section="round_trips")),
+        *_paths(_where(lines, section="paths")),
+        *_agent(_where(lines, section="agent")),
+        *_planned(_where(lines, section="planned")),
+        *_idle(_where(lines, section="idle")),
+        *_fleet(_where(lines, section="fleet")),
+        "## Further benchmarks",
+        "Each prints one JSON object per metric. Its module in `benchmarks/` describes its variables.",
+        _table(("`make bench NAME=…`", "measures"), ((f"`{name}`", subject) for name, subject in _FURTHER.items())),
+    )
+    return GENERATED_MARK + wrapped("\n\n".join(blocks) + "\n")
+
+
+def _introduction(machine: Line) -> Iterable[str]:
+    yield "# Benchmarks"
+    yield (
+        "This page shows how long a failover takes, and what primacy costs. `make benchmarks` measures the figures on"
+        " your machine and writes this page; `FULL=1` adds the benchmarks that take long."
+    )
+    yield (
+        f"Commit {machine['commit']} was measured on {machine['date']}, with Python {machine['python']}. Nodes, servers"
+        f" and applications shared one machine with {machine['cores']} cores and {machine['memory_gib']} GiB of memory,"
+        " so they waited for each other's use of the processor."
+    )
+    if machine["busy_percent"] > _IDLE_PERCENT:
+        yield "**Other work was running on that machine.** The times on an idle one are shorter."
+
+
+def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
+    outages = _where(lines, metric="write_outage_ms")
+    columns = {
+        _server(line) + (f", commit {before}" if line["code"] == "before" else ""): {
+            "flavor": line["flavor"],
+            "code": line["code"],
+        }
+        for line in outages
+    }
+    names = ("fault", "rtt_ms", "timeout_s", "durability")
+    cases = [
+        dict(zip(names, case, strict=True))
+        for case in sorted({tuple(map(line.get, names)) for line in outages}, key=_order)
+    ]
+    lost_count = sum(line["value"] for line in _where(lines, metric="lost_acknowledged_writes"))
+    yield "## Write outage"
+    yield (
+        "The outage lasts from the fault of the primary until another server acknowledges a write. Each of three sites"
+        " has a node with TLS and a server. The application and the leading node are in the site of the primary, and"
+        " the application has a connection to each server, as a pool or a proxy does."
+    )
+    yield _table(
+        ("fault", "[durability](../how-to/durability.md)", "runs", *columns),
+        (
+            (
+                _fault(case),
+                f"`{case['durability']}`",
+                _where(outages, **case)[0]["n"],
+                *(_spread(*_where(outages, **case, **column)) for column in columns.values()),
+            )
+            for case in cases
+        ),
+    )
+    yield (
+        "The figures are medians in milliseconds, with the shortest and the longest outage. Acknowledged writes lost in"
+        f" all these runs: {lost_count:.0f}."
+    )
+    yield (
+        "- Under strict durability, the outage lasts until a replica has logged in to the new primary.\n"
+        "- A host that vanishes is waited for: the [failure timeout](analysis.md#the-failure-timeout) begins with the"
+        " first missed probe, up to a second after the fault.\n"
+        "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
+        " than 0.5 GB; for larger ones, see [the agent](#the-agent)."
+    )
+    kills = _where(lines, fault="kill", durability="semi-sync", rtt_ms=0, code="now")
+    yield "The phases after `kill -9` with `semi-sync`, in milliseconds. Writes resume during `promote`."
+    yield _table(
+        ("phase", "", *_FLAVORS.values()),
+        (
+            (f"`{phase}`", work, *(_median(kills, metric=f"phase_{phase}_ms", flavor=flavor) for flavor in _FLAVORS))
+            for phase, work in _PHASES.items()
+        ),
+    )
+
+
+def _order(case: Sequence[Any]) -> tuple[Any, ...]:
+    fault, rtt_ms, timeout_s, durability = case
+    return fault, rtt_ms, -timeout_s, durability
+
+
+def _fault(case: Line) -> str:
+    fault = "`kill -9`" if case["fault"] == "kill" else f"the host vanishes, failure timeout {case['timeout_s']} s"
+    return fault + (f", {case['rtt_ms']} ms between sites" if case["rtt_ms"] else "")
+
+
+def _round_trips(lines: Sequence[Line]) -> Iterable[str]:
+    yield "## Round trips"
+    yield (
+        "Between distant sites, the outage consists of round trips. [The simulator](simulator.md) counts those that"
+        " follow one another, and a test holds them to a budget. Multiply a count by the round-trip time between your"
+        " sites to estimate what distance adds. Under strict durability, add about ten for the login of a real replica."
+    )
+    yield _table(
+        ("durability", *_FLAVORS.values()),
+        (
+            (f"`{name}`", *(_median(lines, durability=name, flavor=flavor) for flavor in _FLAVORS))
+            for name in _values(lines, "durability")
+        ),
+    )
+    yield "`python -m tests.simulation.round_trips` shows the counts for each kind of link."
+
+
+def _paths(lines: Sequence[Line]) -> Iterable[str]:
+    yield "## Clients and proxies"
+    yield (
+        "An application that follows the published primary also waits for the publication and for a new login."
+        " `make bench NAME=failover MODE=client` measures this for the Python client, and `MODE=haproxy` for HAProxy."
+    )
+    if lines:
+        yield _table(
+            ("`kill -9` of a MySQL primary", "outage, ms"),
+            ((text, _spread(*_where(lines, mode=mode, metric=metric))) for mode, (metric, text) in _PATHS.items()),
+        )
+
+
+def _agent(lines: Sequence[Line]) -> Iterable[str]:
+    yield "## The agent"
+    yield (
+        "The kernel needs about 0.1 s for each gigabyte of a killed server before it closes the connections."
+        " [The agent](../how-to/agent.md) does not wait for that. `make bench NAME=failover PROFILE=large AGENT=1`"
+        " compares a small server with one of 6 GB."
+    )
+    if outages := _where(lines, metric="write_outage_ms"):
+        yield _table(
+            ("outage, ms", "small server", "6 GB"),
+            (
+                (
+                    f"{name} {'with' if agent else 'without'} an agent",
+                    *(
+                        _spread(*_where(outages, flavor=flavor, agent=agent, profile=size))
+                        for size in ("small", "large")
+                    ),
+                )
+                for flavor, name in _FLAVORS.items()
+                for agent in (False, True)
+            ),
+        )
+
+
+def _planned(lines: Sequence[Line]) -> Iterable[str]:
+    yield "## Planned work"
+    yield (
+        "`make bench NAME=planned` takes two applications through [planned work](../how-to/planned-work.md), one with"
+        " the Python client and one behind HAProxy. Each has 16 pooled connections, and commits 60 transactions a"
+        " second. The longest stall includes their ordinary pauses of up to 100 ms."
+    )
+    if stalls := _where(lines, metric="longest_stall_ms"):
+        errors, names = _where(lines, metric="application_errors"), ("flavor", "case", "client")
+        yield _table(
+            ("server", "case", "client", "longest stall, ms", "failed transactions"),
+            (
+                (
+                    _FLAVORS[stall["flavor"]],
+                    f"`{stall['case']}`",
+                    stall["client"],
+                    _spread(stall),
+                    _spread(*_where(errors, **{name: stall[name] for name in names})),
+                )
+                for stall in stalls
+            ),
+        )
+
+
+def _idle(lines: Sequence[Line]) -> Iterable[str]:
+    def row(title: str, digits: int, **facts: object) -> tuple[str, ...]:
+        return title, *(f"{_where(lines, service=name, **facts)[0]['value']:.{digits}f}" for name in _SERVICES)
+
+    yield "## An idle node"
+    yield "Three nodes watch three servers, without TLS and metrics. Most of the memory is imported Python code."
+    yield _table(
+        ("", *_SERVICES),
+        (
+            row("leader, % of a core", 1, metric="cpu_percent_of_a_core", role="leader"),
+            row("follower, % of a core", 1, metric="cpu_percent_of_a_core", role="follower"),
+            row("memory (PSS), MB", 0, metric="pss_mb"),
+        ),
+    )
+    yield 'Consensus spends its time on the heartbeats of Raft. `consensus.profile = "wan"` sends a third as many.'
+
+
+def _fleet(lines: Sequence[Line]) -> Iterable[str]:
+    def cells(size: int) -> tuple[str, ...]:
+        def total(metric: str) -> float:
+            figures = _where(lines, instances=size, metric=metric)
+            return float(sum(line["value"] for line in figures if line.get("process") != "the scripted fleet"))
+
+        (ages,) = _where(lines, instances=size, metric="age_of_readings_s")
+        return (
+            f"{size:,}",
+            f"{total('start_to_all_published_s'):.0f} s",
+            f"{total('cpu_percent_of_a_core'):.0f} %",
+            f"{total('resident_mb'):,.0f} MB",
+            f"{ages['p50']:.1f} s, {ages['p99']:.1f} s",
+            f"{total('kill_to_successor_s') * 1000:,.0f} ms",
+        )
+
+    yield "## Large fleets"
+    yield (
+        "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. One cluster is"
+        " real, and its primary is killed once. `make bench NAME=fleet INSTANCES=3000` measures another size."
+    )
+    yield _table(
+        ("servers", "start", "use of a core", "resident memory", "age of readings: median, p99", "write outage"),
+        map(cells, _values(lines, "instances")),
+    )
+
+
+def _where(lines: Iterable[Line], **facts: object) -> list[Line]:
+    return [line for line in lines if all(line.get(name) == value for name, value in facts.items())]
+
+
+def _values(lines: Iterable[Line], name: str) -> list[Any]:
+    return list(dict.fromkeys(line[name] for line in lines))
+
+
+def _server(line: Line) -> str:
+    return f"{_FLAVORS[line['flavor']]} {line['version'].partition('-')[0]}"
+
+
+def _median(lines: Iterable[Line], **facts: object) -> str:
+    (line,) = _where(lines, **facts)
+    return f"{line['p50' if 'p50' in line else 'value']:,.0f}"
+
+
+def _spread(line: Line) -> str:
+    return f"**{line['p50']:,.0f}**" + (f" ({line['min']:,.0f} to {line['max']:,.0f})" if line["n"] > 1 else "")
+
+
+def _table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    return "\n".join(f"| {' | '.join(map(str, row))} |" for row in (header, ["---"] * len(header), *rows))
