@@ -51,7 +51,11 @@ from services.shared.topology.key import InstanceKey
 log = logging.getLogger(__name__)
 
 _TICK_S: Final = 1.0
-_CROWDED_TICK_S: Final = 0.1
+_SHORT_TICK_S: Final = 0.1
+_RETRYING: Final = timedelta(seconds=3)
+"""How long a failed primary is decided again without a survey. Later, a gate is the likely reason that nothing runs."""
+_RETRY_PAUSE_S: Final = 0.005
+"""Pause between these decisions, for each such primary."""
 _SKIPPING_S: Final = 0.3
 """How long a follower decides nothing after a failover has begun."""
 _MOST_PUBLISHING: Final = 16
@@ -91,6 +95,7 @@ class RecoveryApp:
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
         self._handled_findings: dict[InstanceKey, Finding] = {}
         self._judgements = 0
+        self._retry_s = 0.0
         self._urgent: dict[str, None] = {}
         """Clusters that are decided before the next survey."""
         self._noted: dict[str, object] = {}
@@ -104,7 +109,7 @@ class RecoveryApp:
                 self._changed.clear()
                 complete = await self._consider()
                 # Block periods end without an event, and postponed work continues after a pause.
-                tick_s = _CROWDED_TICK_S if self._is_crowded else _TICK_S
+                tick_s = _SHORT_TICK_S if self._is_crowded or self._unanswered_failures() else _TICK_S
                 with suppress(TimeoutError):
                     async with asyncio.timeout(tick_s if complete else min(tick_s, self._pace.rest_s)):
                         await self._changed.wait()
@@ -133,6 +138,9 @@ class RecoveryApp:
             for record in self._state.open_records():
                 if self._may_begin(record.recovery.cluster_id):
                     self._begin(record.recovery.cluster_id, partial(self._recoveries.adopt, record))
+            if not everything and monotonic_s() >= self._retry_s and (failures := self._unanswered_failures()):
+                self._urgent |= failures
+                self._retry_s = monotonic_s() + _RETRY_PAUSE_S * len(failures)
             await self._act_on_news()
         if everything:
             try:
@@ -141,6 +149,21 @@ class RecoveryApp:
                 log.exception("recovery.survey_failed")
             self._pace.end()
         return everything
+
+    def _unanswered_failures(self) -> dict[str, None]:
+        """Return the clusters whose primary has just failed, and in which this leader runs nothing.
+
+        The first decision may have come before the readings of its finding, during other work, or while the extension
+        of the lease was late. In a large fleet, the next survey is seconds away.
+        """
+        since, running = utc_now() - _RETRYING, self._recoveries.clusters
+        return dict.fromkeys(
+            finding.cluster_id
+            for finding in (self._state.findings.values() if self._state.leadership.local else ())
+            if finding.actionable and finding.detect_time is not None and finding.detect_time > since
+            if finding.recovery is not None and finding.recovery.counts_as_promotion
+            if finding.cluster_id not in running
+        )
 
     def _may_skip(self) -> bool:
         """Return whether a check can wait a moment, because it would only compete with a failover.
