@@ -28,7 +28,16 @@ def checkout_of(revision: str) -> Path:
         directory.mkdir(parents=True, exist_ok=True)
         archive = subprocess.run(("git", "archive", directory.name), cwd=REPOSITORY, capture_output=True, check=True)
         subprocess.run(("tar", "--extract"), cwd=directory, input=archive.stdout, check=True)
-        sync = (REPOSITORY / ".tools/bin/uv", "sync", "--quiet", "--locked", "--python", Path(sys.executable).resolve())
+        sync = (
+            REPOSITORY / ".tools/bin/uv",
+            "sync",
+            "--quiet",
+            "--locked",
+            "--compile-bytecode",
+            "--python",
+            Path(sys.executable).resolve(),
+        )
         subprocess.run(sync, cwd=directory, env={**os.environ, "UV_PROJECT_ENVIRONMENT": ".venv"}, check=True)
+        subprocess.run((sys.executable, "-m", "compileall", "-q", "services", "protos"), cwd=directory, check=True)
         (directory / ".venv/.complete").touch()
     return directory
