@@ -114,7 +114,8 @@ class Api:
     async def recoveries(self) -> list[recovery_pb2.Recovery]:
         """Return the latest recoveries, newest first."""
         response = recovery_pb2.ListRecoveriesResponse()
-        listed = await self._call("RecoveryService/ListRecoveries", response, pageSize=12, view="RECOVERY_VIEW_FULL")
+        view = {"view": "RECOVERY_VIEW_FULL"} if self.checkout == REPOSITORY else {}  # It may not know this field.
+        listed = await self._call("RecoveryService/ListRecoveries", response, pageSize=12, **view)
         return list(listed.recoveries)
 
     async def findings(self) -> list[analysis_pb2.Finding]:
