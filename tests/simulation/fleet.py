@@ -206,9 +206,11 @@ class Fleet:
             writing = application.run(lambda: key if server in cluster.members else None, _STALE_PAUSE_S)
             self._direct_clients[server] = self.world.spawn(writing)
 
-    def stop_direct_client(self, server: Server) -> None:
-        if server in self._direct_clients and self._direct_clients[server].cancel():
+    def stop_direct_client(self, server: Server) -> bool:
+        """Return whether it was running."""
+        if was_running := server in self._direct_clients and self._direct_clients[server].cancel():
             self.world.note(f"stop the application of {server}")
+        return was_running
 
     async def _keep_stale_clients(self, cluster: Cluster) -> None:
         while True:

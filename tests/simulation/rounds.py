@@ -215,7 +215,8 @@ async def _follow_remedies(fleet: Fleet) -> None:
                 fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
             fleet.checker.accepts_loss = False
-            _stop_clients(fleet, fleet.checker.last_error)
+            if _stop_clients(fleet, fleet.checker.last_error):
+                tried = [earlier for earlier in tried if earlier != commands]
     if not _is_whole(fleet):
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
 
@@ -231,11 +232,10 @@ async def _follow_refusal(fleet: Fleet, line: str) -> bool:
     return not advice.startswith("policy") or await primacy.run(line)
 
 
-def _stop_clients(fleet: Fleet, advice: str) -> None:
-    """Stop the applications that write directly to a server, if advice asks for that."""
-    for endpoint in _STOP_CLIENTS.findall(advice):
-        if (server := fleet.world.server_at(InstanceKey.parse(endpoint))) is not None:
-            fleet.stop_direct_client(server)
+def _stop_clients(fleet: Fleet, advice: str) -> bool:
+    """Stop an application that writes directly to a server if advice asks for that; return whether one was running."""
+    servers = (fleet.world.server_at(InstanceKey.parse(endpoint)) for endpoint in _STOP_CLIENTS.findall(advice))
+    return any(map(fleet.stop_direct_client, filter(None, servers)))
 
 
 async def _upgrade(fleet: Fleet, remedies: Sequence[str]) -> bool:

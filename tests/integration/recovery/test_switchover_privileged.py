@@ -10,6 +10,7 @@ from functools import partial
 import pymysql
 import pytest
 
+from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
@@ -17,6 +18,7 @@ from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.runtime.clock import utc_now
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
+from tests.support.recovery.change_world import changing
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.recovery.writers import acknowledged, ends_with, overriding_writer, tries_again, writers
 
@@ -70,6 +72,20 @@ async def test_privileged_application_that_reconnects_late_cannot_write_to_the_o
         await eventually(partial(has_all, p, {2}), within=10)
     finally:
         world.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_replica_that_binds_administrators_still_does_after_a_restart_of_its_applier(lab: Lab) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    await fleet.caught_up()
+    await r1.execute("SET GLOBAL tx_read_only = ON")
+    with writers(r1, pairs=1, pause_s=0.001) as applications:
+        async with changing(fleet) as world:
+            restarted = await world.change(ChangeKind.RESTART_REPLICATION, r1)
+        assert restarted.state is RecoveryState.SUCCEEDED, told(restarted)
+        await insert(p, 0)
+        await eventually(partial(has_all, r1, {0}), within=10)
+    assert (acknowledged(applications), set(await rows(r1))) == (set(), {0})
 
 
 def step_text(recovery: Recovery, kind: StepKind, server: LabInstance) -> str:
