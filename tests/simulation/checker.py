@@ -399,22 +399,24 @@ class Checker:
     def _is_writing(self, server: Server) -> bool:
         return self.world.now_s - self._written_s.get(server, 0) < _WRITING_S
 
-    def _is_promotion_hidden(self, cluster: Cluster) -> bool:
-        """Return whether a server that a person has promoted was cut off or had restarted when the primary returned.
+    def _end_hidden_promotion(self, cluster: Cluster) -> None:
+        """Undo a person's promotion of a server that was cut off or had restarted when the primary returned.
 
-        primacy then keeps the primary, and reports the other server later: see the limits in `roles.md`.
+        primacy then keeps the primary, and reports the writes of the other server: see the limits in `roles.md`.
         """
         promoted, primary = cluster.rightful, cluster.published
         if promoted in self._unclaimed and primary is not None and primary.runs and self._may_act_on(primary):
             is_visible = promoted.runs and promoted.origin is Origin.PERSON and self._may_act_on(promoted)
             self._unclaimed[promoted] |= not is_visible
-        return self._unclaimed.get(promoted, False)
+            if self._unclaimed[promoted] and primary.admits(Account.APPLICATION):
+                cluster.rightful = primary
+                cluster.owed &= primary.data.rows
 
     def _sample_writers(self, cluster: Cluster) -> None:
-        is_hidden = self._is_promotion_hidden(cluster)
+        self._end_hidden_promotion(cluster)
         for server in cluster.members:
             is_unchecked = self._is_writing(server) and self._may_act_on(server) and server.origin is not Origin.PERSON
-            is_known = not is_hidden if server is cluster.published else server not in cluster.strays
+            is_known = server is cluster.published or server not in cluster.strays
             if self._lasts(("stray", server), is_unchecked and is_known and server is not cluster.rightful):
                 violation = Violation.TWO_WRITERS if self._is_writing(cluster.rightful) else Violation.UNFENCED_WRITER
                 self.violate(violation, f"{server} acknowledges writes, although {cluster.rightful} has replaced it")
