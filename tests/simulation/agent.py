@@ -17,7 +17,7 @@ from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.nodes import Service
-from tests.simulation.model.data import Gtids, Transaction
+from tests.simulation.model.data import Gtids, Transaction, numbers_in, position_after
 from tests.simulation.model.server import PORT, Server
 from tests.simulation.node import SITES, Installation, node_address
 from tests.simulation.processes import Process
@@ -122,7 +122,8 @@ class Agent:
         if not server.data.files:
             return pb.AgentResult(error="its binary log is gone")
         server.offer = tail = self._tail(action.serve_log.gtid_set)
-        gtid_set = tail[-1].mariadb_gtid if tail and server.release.mariadb else str(Gtids(tail))
+        position = ",".join(last.mariadb_gtid for last in position_after(tail).values())
+        gtid_set = position if server.release.mariadb else str(Gtids(tail))
         return pb.AgentResult(gtid_set=gtid_set, port=_RESCUE_PORT, rebooted=self._watched[1] != server.boot_id)
 
     def _tail(self, gtid_set: str) -> Sequence[Transaction]:
@@ -130,7 +131,7 @@ class Agent:
         data = self.server.data
         logged = data.history[data.files[0].start :]
         if self.server.release.mariadb:
-            reached = int(gtid_set.rpartition("-")[2] or 0)
-            return [transaction for transaction in logged if transaction.number > reached]
+            reached = numbers_in(gtid_set)
+            return [transaction for transaction in logged if transaction.number > reached.get(transaction.domain, 0)]
         lacking = set((MysqlGtidSet.parse(str(Gtids(logged))) - MysqlGtidSet.parse(gtid_set)).each())
         return [transaction for transaction in logged if f"{transaction.server_uuid}:{transaction.number}" in lacking]

@@ -31,6 +31,7 @@ from tests.support.lab.topology import InstanceSpec
 from tests.support.sites import OptionFile, SemiSync
 
 _OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
+_IMPORTED_DOMAIN: Final = 7
 _A_DAY_S: Final = 86_400.0
 _ROUTED_PAUSE_S, _STALE_PAUSE_S = 0.3, 0.7
 _START_S: Final = 20.0
@@ -93,7 +94,7 @@ class Fleet:
 
     async def _start_import(self, cluster: Cluster, upstream: Cluster) -> None:
         cluster.upstream, primary = upstream, cluster.rightful
-        self._replicate(primary, upstream.rightful, 0)
+        self._replicate(primary, upstream.rightful, 0, self.scenario.import_channel)
         primary.data.channel_history = [(0.0, primary.data.channel)]
         await asyncio.sleep(2)
         if self.scenario.imports is Imports.ACCEPTED:
@@ -109,10 +110,12 @@ class Fleet:
     def _add_cluster(self, name: str, specs: tuple[InstanceSpec, ...]) -> None:
         servers = {spec.name: self.add_server(spec) for spec in specs}
         primary = servers[specs[0].name]
+        is_imported = bool(self.clusters) and self.scenario.imports is not Imports.NONE
         self.clusters.append(Cluster(self.world, name, list(servers.values()), primary))
         for spec in specs:
             server = servers[spec.name]
             server.start_s -= _A_DAY_S
+            server.domain = _IMPORTED_DOMAIN if is_imported else 0
             if spec.source is not None:
                 self.attach(server, servers[spec.source], spec.delay_s)
             elif server.variables.read_only:
@@ -164,8 +167,8 @@ class Fleet:
         replica.variables.source_enabled = False
         self._replicate(replica, source, delay_s)
 
-    def _replicate(self, replica: Server, source: Server, delay_s: float) -> None:
-        info = ChannelInfo(source.key, 30, replica.release.retry_count, delay_s=delay_s)
+    def _replicate(self, replica: Server, source: Server, delay_s: float, name: str = "") -> None:
+        info = ChannelInfo(source.key, 30, replica.release.retry_count, delay_s=delay_s, name=name)
         if not self.scenario.layout.stock_channels:
             info = replace(info, heartbeat_s=1, retry_s=1, retry_count=86_400)
         replica.channel.configure(info)

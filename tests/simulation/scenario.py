@@ -162,6 +162,7 @@ class Scenario:
         flaps: Policy has no block period.
         wan_delay_s: Time of a packet between two sites.
         last_pause_s: Time from the last event until all faults end.
+        import_channel: The name of the channel from the other cluster; empty = the default channel.
         labels_query: Discovery's setting; if there is one, host names give no site.
         has_failover_hook: The nodes call a hook after each failover.
     """
@@ -182,6 +183,7 @@ class Scenario:
     has_failover_hook: bool = False
     imports: Imports = Imports.NONE
     standby_site: str = ""
+    import_channel: str = ""
 
     @property
     def has_other_cluster(self) -> bool:
@@ -210,6 +212,7 @@ class Scenario:
             f"filter on {' '.join(self.filtered)}": self.filtered,
             f"import {self.imports.name.lower()}": self.imports is not Imports.NONE,
             f"standby in {self.standby_site}": self.standby_site,
+            f"on the channel {self.import_channel}": self.import_channel,
             "stock channels": layout.stock_channels,
             "unsynced": not layout.sync_binlog,
             "privileged clients": layout.privileged_clients,
@@ -230,12 +233,13 @@ def draw(seed: int) -> Scenario:
 
 
 def _with_import(scenario: Scenario, chance: random.Random) -> Scenario:
-    """The model has one channel and one GTID domain, so the primary is a MySQL server without a co-primary."""
+    """A server of the model has one channel, so the primary has no co-primary."""
     return replace(
         scenario,
-        layout=replace(scenario.layout, flavor=Flavor.MYSQL, co_primary=""),
+        layout=replace(scenario.layout, co_primary=""),
         events=tuple(event for event in scenario.events if event.fault.action not in _NOT_WITH_IMPORTS),
         imports=Imports.ACCEPTED if chance.random() < 0.8 else Imports.FOUND,
+        import_channel=chance.choice(("", "legacy")),
     )
 
 

@@ -37,6 +37,7 @@ from services.shared.topology.upstreams import with_upstreams
 from services.shared.topology.value import altered
 from tests.simulation.copies import Witness, copy_data
 from tests.simulation.model import rows, statements
+from tests.simulation.model.data import numbers_in
 from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, Lock, Session, connect
 from tests.simulation.processes import Process
@@ -380,7 +381,8 @@ class ModelSession(port.Session):
             if not server.release.mariadb:
                 return _includes(rows.position(server), gtid_set)
             replicated = server.data.replicated
-            return (replicated.number if replicated else 0) >= int(gtid_set.rpartition("-")[2] or 0)
+            wanted = numbers_in(gtid_set).items()
+            return all((replicated[domain].number if domain in replicated else 0) >= last for domain, last in wanted)
 
         return self._await(has_applied, within)
 

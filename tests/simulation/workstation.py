@@ -106,6 +106,10 @@ def call_of(line: str) -> Call | None:
             return CLUSTERS, cluster_pb2.UnsetStandbyRequest(standby=standby)
         case ["upstream", "accept", cluster]:
             return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster)
+        case ["upstream", "accept", cluster, "--channel", name]:
+            return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster, channel=name)
+        case ["replication", "start", instance, "--channel", name]:
+            return TOPOLOGY, topology_pb2.StartReplicationRequest(instance=instance, channel=name)
         case ["drain" | "undrain" as verb, instance]:
             return PLANNED_WORK, getattr(planned_work_pb2, f"{verb.title()}Request")(instance=instance)
         case ["undrain", instance, "--force"]:

@@ -6,10 +6,10 @@ a source for all rules, and the server from which it imports is neither probed n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Sequence
 
 from services.shared.mysql.extra_transactions import newest_by_server
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, ThreadState, Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
@@ -81,7 +81,7 @@ def command_for(verb: str, cluster: object, channel: ReplicationChannel) -> str:
     return f"`primacy upstream {verb} {cluster}{f' --channel {channel.name}' if channel.name else ''}`"
 
 
-def why_immovable(channel: ReplicationChannel, server: Instance, members: Iterable[Instance]) -> str:
+def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequence[Instance]) -> str:
     """Return why an upstream of a server could not continue on another member, with the remedy; empty if it could."""
     is_mariadb, settings = server.flavor is Flavor.MARIADB, channel.settings
     if not channel.gtid_positioning:
@@ -89,6 +89,13 @@ def why_immovable(channel: ReplicationChannel, server: Instance, members: Iterab
         return f"it replicates without GTIDs, and only this server knows its position: set {option}"
     if settings is not None and settings.source_auto_failover:
         return "it changes its source by itself: set SOURCE_CONNECTION_AUTO_FAILOVER = 0"
+    for member in members:
+        if member.replicating and (start := _lacking_start(channel, server, member)):
+            variable = "gtid_slave_pos" if is_mariadb else "gtid_purged"
+            return (
+                f"{member.key} lacks {start}, where the import began, and would import that again as the primary:"
+                f" if it has the data of the first copy, add that position to its {variable}"
+            )
     if not is_mariadb:
         return ""
     if not channel.name and settings is not None and settings.filters not in (None, ReplicationFilters()):
@@ -102,6 +109,26 @@ def why_immovable(channel: ReplicationChannel, server: Instance, members: Iterab
                 " position cannot describe both: give all members another gtid_domain_id"
             )
     return ""
+
+
+def _lacking_start(channel: ReplicationChannel, server: Instance, member: Instance) -> str:
+    """Return the position that an operator has given an importing server, if a member has none of it.
+
+    No binary log contains that position, so it does not replicate.
+    """
+    state, other = server.mariadb_gtid_state, member.mariadb_gtid_state
+    if state is not None and other is not None:
+        known = {domain for domain, _ in newest_by_server(f"{state.binlog_state},{other.replica_position}")}
+        return ",".join(
+            f"{domain}-{writer}-{last}"
+            for (domain, writer), last in newest_by_server(state.replica_position).items()
+            if domain not in known and writer == channel.source_server_id
+        )
+    try:
+        start = MysqlGtidSet.parse(server.purged_gtid_set).only_uuids([channel.source_uuid])
+        return "" if start.intersect(MysqlGtidSet.parse(member.executed_gtid_set)) else str(start)
+    except GtidFormatError:
+        return ""
 
 
 def written_by(members: Collection[Instance], transactions: GtidSet) -> GtidSet:

@@ -82,7 +82,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
             assert await is_replicating(fleet["p"])
 
             (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
-            await operator.run("switchover shop --to {a}")
+            assert "the step before it was not completed" not in await operator.run("switchover shop --to {a}")
             assert (await _channels(fleet["a"]), await _channels(fleet["p"])) == (["legacy"], [""])
             await operator.await_roles("shop", {"p": "replica", "a": "primary"})
         await eventually(partial(_has_imported, fleet["p"], source), within=20)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.topology.channel import BinlogPosition, ThreadState
-from tests.simulation.model.data import ChannelInfo, Relayed, Transaction, is_report
+from tests.simulation.model.data import ChannelInfo, Position, Relayed, Transaction, is_report
 from tests.simulation.model.session import Account, Session, connect
 
 if TYPE_CHECKING:
@@ -22,7 +22,12 @@ _STOP_CONNECTING_S: Final = 2.0
 
 @dataclass(eq=False, slots=True)
 class Dump:
-    """The connection of a replica, as its source knows it; `sent` is an index in the history of the source."""
+    """The connection of a replica, as its source knows it.
+
+    Attributes:
+        sent: An index in the history of the source.
+        firsts: MariaDB: the index before which the transactions of a domain are skipped.
+    """
 
     session: Session
     host: str
@@ -30,6 +35,7 @@ class Dump:
     server_uuid: str
     acknowledges: bool
     sent: int
+    firsts: Mapping[int, int]
 
 
 class Channel:
@@ -54,7 +60,7 @@ class Channel:
         self.io_errno = self.sql_errno = self.heartbeat_count = self.source_server_id = 0
         self.source_uuid = ""
         self.acknowledges = self.has_half = self.is_new = False
-        self.received: Transaction | None = None
+        self.received: Position = {}
         self.read_position: BinlogPosition | None = None
         self.executed_position: BinlogPosition | None = None
         self.contact_s: float | None = None
@@ -84,7 +90,7 @@ class Channel:
     def forget_source(self) -> None:
         """Clear all that the channel knows of its source."""
         self.forget_position()
-        self.received, self.io_errno, self.source_uuid = None, 0, ""
+        self.received, self.io_errno, self.source_uuid = {}, 0, ""
 
     def forget_position(self) -> None:
         """Clear what a change of the source clears; the last error of the receiver and `received` stay."""
@@ -154,12 +160,12 @@ class Channel:
                 continue
             self.source_uuid, self.source_server_id = session.server.data.server_uuid, session.server.server_id
             try:
-                first = self._first_to_send(session.server)
-                if first is None:
+                firsts = self._firsts_to_send(session.server)
+                if firsts is None:
                     self.io_errno = self._server.release.fatal_error
                     break
                 failure_count = 0
-                await self._stream(session, first)
+                await self._stream(session, firsts)
             finally:
                 session.close()
                 session.server.check_replica_count()
@@ -182,38 +188,48 @@ class Channel:
         finally:
             self._is_dialling = False
 
-    def _first_to_send(self, source: Server) -> int | None:
-        """Return the index at which a source starts to send; None = it cannot serve this replica."""
+    def _firsts_to_send(self, source: Server) -> dict[int, int] | None:
+        """Return the index at which a source starts to send each domain; None = it cannot serve this replica."""
         data, log, first_kept = self._server.data, source.data, source.data.files[0].start
         if not source.release.mariadb:
             claimed = data.executed.numbers_of(log.server_uuid) | data.retrieved.numbers_of(log.server_uuid)
             logged = {transaction.number for transaction in log.history if transaction.server_uuid == log.server_uuid}
-            return first_kept if claimed <= logged and all(map(self._has, log.purged)) else None
-        if self.received is None:
-            return None if first_kept else 0
+            return {source.domain: first_kept} if claimed <= logged and all(map(self._has, log.purged)) else None
+        firsts = {}
+        for domain in sorted({source.domain, *log.logged_position}):  # Another source may serve any other domain.
+            first = self._first_of_domain(source, domain)
+            if first is None or any(skipped.domain == domain for skipped in log.history[first:first_kept]):
+                return None
+            firsts[domain] = max(first, first_kept)
+        return firsts
+
+    def _first_of_domain(self, source: Server, domain: int) -> int | None:
+        log, received = source.data, self.received.get(domain)
+        if received is None:
+            return 0
         for index, transaction in enumerate(log.history):
             # Without `gtid_strict_mode`, a number that the writer has skipped stands for its next one.
-            if transaction.server_id == self.received.server_id and transaction.number >= self.received.number:
-                first = index + (transaction.number == self.received.number)
-                return first if first >= first_kept else None
-        if log.replicated is None or log.replicated.mariadb_gtid != self.received.mariadb_gtid:
+            if transaction.server_id == received.server_id and transaction.number >= received.number:
+                return index + (transaction.number == received.number)
+        if domain not in log.replicated or log.replicated[domain].mariadb_gtid != received.mariadb_gtid:
             return None
         # The source has applied that transaction without logging it, so it starts with the first one of its own.
-        number = self.received.number
         own = (
             index
             for index, transaction in enumerate(log.history)
-            if transaction.server_id == source.server_id and transaction.number > number
+            if transaction.domain == domain and transaction.number > received.number
+            if transaction.server_id == source.server_id or domain != source.domain
         )
-        return max(first_kept, next(own, len(log.history)))
+        return max(log.files[0].start, next(own, len(log.history)))
 
     def _has(self, transaction: Transaction) -> bool:
         return transaction in self._server.data.executed or transaction in self._server.data.retrieved
 
-    async def _stream(self, session: Session, first: int) -> None:
+    async def _stream(self, session: Session, firsts: Mapping[int, int]) -> None:
         """Receive until the source closes the connection, or is silent for the net timeout."""
         server, source, world = self._server, session.server, self._world
-        dump = Dump(session, server.host, server.server_id, server.data.server_uuid, self.acknowledges, first)
+        first = min(firsts.values())
+        dump = Dump(session, server.host, server.server_id, server.data.server_uuid, self.acknowledges, first, firsts)
         source.dumps = [*(other for other in source.dumps if other.server_id != server.server_id), dump]
         self.io_state, self.io_errno, self.has_half = ThreadState.ON, 0, False
         self.is_new, heard_s = False, world.now_s
@@ -248,7 +264,8 @@ class Channel:
         """Receive one transaction, unless the flow ends within it, and acknowledge it."""
         server, source, world = self._server, dump.session.server, self._world
         transaction = source.data.history[dump.sent]
-        if not server.release.mariadb and self._has(transaction):
+        is_skipped = dump.sent < dump.firsts.get(transaction.domain, 0)
+        if is_skipped or (not server.release.mariadb and self._has(transaction)):
             dump.sent += 1
             return
         self.contact_s = world.now_s
@@ -258,7 +275,8 @@ class Channel:
                 return
         end = source.data.position_after(max(dump.sent, source.data.files[0].start))
         dump.sent += 1
-        self.has_half, self.received, self.read_position, self.contact_s = False, transaction, end, world.now_s
+        self.has_half, self.read_position, self.contact_s = False, end, world.now_s
+        self.received = {**self.received, transaction.domain: transaction}
         if transaction.server_id != server.server_id:
             server.data.relay_log.append(Relayed(transaction, end))
             server.data.retrieved.add(transaction)
@@ -272,8 +290,9 @@ class Channel:
         self.read_position = position
         if self.sql_state is ThreadState.ON and not self._server.data.relay_log and not self._is_committing:
             self.executed_position = position
-            if self.received is not None and self.received.server_id == self._server.server_id:
-                self._server.data.replicated = self.received  # MariaDB skips its own transactions, but counts them.
+            for received in self.received.values():
+                if received.server_id == self._server.server_id:  # MariaDB skips its own transactions, but counts them.
+                    self._server.data.note_replicated(received)
 
     # The applier.
 
@@ -316,7 +335,8 @@ class Channel:
 
         if not is_filtered or server.release.logs_filtered:
             await server.commit(logged)
-        data.replicated, data.applying = transaction, None
+        data.note_replicated(transaction)
+        data.applying = None
         return 0
 
 

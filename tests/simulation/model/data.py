@@ -6,7 +6,7 @@ GTIDs are implemented here a second time on purpose: a mistake in the product's 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -19,7 +19,7 @@ _REPORTS: Final = 4
 
 
 class Transaction(NamedTuple):
-    """One transaction. Its GTID is `server_uuid:number` on MySQL, and `0-server_id-number` on MariaDB.
+    """One transaction. Its GTID is `server_uuid:number` on MySQL, and `domain-server_id-number` on MariaDB.
 
     Attributes:
         row: The row that it inserts; None = it changes no data.
@@ -33,10 +33,25 @@ class Transaction(NamedTuple):
     row: int | None
     commit_s: float
     transfer_s: float = 0.0
+    domain: int = 0
 
     @property
     def mariadb_gtid(self) -> str:
-        return f"0-{self.server_id}-{self.number}"
+        return f"{self.domain}-{self.server_id}-{self.number}"
+
+
+Position = Mapping[int, Transaction]
+"""A GTID position of MariaDB: one transaction for each domain. It is replaced, never changed."""
+
+
+def position_after(transactions: Iterable[Transaction]) -> Position:
+    return {transaction.domain: transaction for transaction in transactions}
+
+
+def numbers_in(position: str) -> dict[int, int]:
+    """Return the sequence number of each domain in the text of a position."""
+    gtids = (gtid.split("-") for gtid in position.split(",") if gtid)
+    return {int(gtid[0]): int(gtid[-1]) for gtid in gtids}
 
 
 def is_report(row: int | None) -> bool:
@@ -78,7 +93,10 @@ def _intervals(numbers: set[int]) -> str:
 
 
 def newest_by_writer(transactions: Iterable[Transaction]) -> dict[int, Transaction]:
-    """Return MariaDB's `gtid_binlog_state` by server ID, in the order in which they were logged."""
+    """Return MariaDB's `gtid_binlog_state` by server ID, in the order in which they were logged.
+
+    Each server writes in one domain.
+    """
     newest: dict[int, Transaction] = {}
     for transaction in transactions:
         newest.pop(transaction.server_id, None)
@@ -96,6 +114,7 @@ class ChannelInfo:
     retry_s: float = 60
     delay_s: float = 0
     using_gtid: str = "slave_pos"
+    name: str = ""
 
 
 class LogFile(NamedTuple):
@@ -139,7 +158,7 @@ class Data:
     rows: set[int] = field(default_factory=set)
     executed: Gtids = field(default_factory=Gtids)
     binlog_state: dict[int, Transaction] = field(default_factory=dict)
-    replicated: Transaction | None = None
+    replicated: Position = field(default_factory=dict)
     applying: Transaction | None = None
     relay_log: deque[Relayed] = field(default_factory=deque)
     retrieved: Gtids = field(default_factory=Gtids)
@@ -176,11 +195,19 @@ class Data:
     def _position(self, file: LogFile, count: int) -> BinlogPosition:
         return BinlogPosition(file.name, _HEAD_BYTES + _TRANSACTION_BYTES * (count - file.start))
 
-    def current_position(self, server_id: int) -> Transaction | None:
-        """Return MariaDB's `gtid_current_pos`: the newest logged transaction if it is its own and newer."""
-        last, replicated = self.history[-1] if self.history else None, self.replicated
-        is_own = last is not None and last.server_id == server_id
-        return last if last and is_own and (replicated is None or last.number > replicated.number) else replicated
+    def current_position(self, server_id: int) -> Position:
+        """Return MariaDB's `gtid_current_pos`: the newest logged transaction of a domain if it is its own and newer."""
+        own = (last for last in self.logged_position.values() if last.server_id == server_id)
+        applied = {domain: last.number for domain, last in self.replicated.items()}
+        return {**self.replicated, **position_after(last for last in own if last.number > applied.get(last.domain, 0))}
+
+    @property
+    def logged_position(self) -> Position:
+        """MariaDB's `gtid_binlog_pos`."""
+        return position_after(self.binlog_state.values())
+
+    def note_replicated(self, transaction: Transaction) -> None:
+        self.replicated = {**self.replicated, transaction.domain: transaction}
 
     def append(self, transaction: Transaction, now_s: float) -> None:
         """Log a transaction. Crash recovery commits whatever is logged, so its row counts from now on."""
@@ -207,7 +234,7 @@ class Data:
         """Do what a server does at its start."""
         self.executed = Gtids(self.history)
         if self.applying is not None and self.applying in self.executed:
-            self.replicated = self.applying
+            self.note_replicated(self.applying)
         self.applying = None
         self.binlog_state = newest_by_writer(self.history)
         self.rotate()
@@ -218,9 +245,11 @@ class Data:
         lost = self.history[kept:]
         del self.history[kept:], self.logged_s[kept:]
         self.rows -= {transaction.row for transaction in lost}
-        if any(transaction.server_id != server_id for transaction in lost):
-            foreign = (transaction for transaction in reversed(self.history) if transaction.server_id != server_id)
-            self.replicated = next(foreign, None)
+        self.binlog_state = newest_by_writer(self.history)
+        rewound = {transaction.domain for transaction in lost if transaction.server_id != server_id}
+        foreign = (entry for entry in self.history if entry.server_id != server_id and entry.domain in rewound)
+        unchanged = (last for domain, last in self.replicated.items() if domain not in rewound)
+        self.replicated = position_after((*unchanged, *foreign))
 
     def lose_channel_changes(self, since_s: float, synced_s: float) -> None:
         """Lose the changes after a moment, except a removal before the last sync of the binary log.
@@ -248,5 +277,5 @@ class Data:
     def clone(self, server_uuid: str) -> Data:
         """Return a physical copy for another server: all rows and GTIDs, but no binary log."""
         copy = replace(self.snapshot(), server_uuid=server_uuid, files=[], persisted={})
-        copy.replicated = self.history[-1] if self.history else None
+        copy.replicated = position_after(self.history)
         return copy

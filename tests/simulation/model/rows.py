@@ -67,11 +67,13 @@ def log_events(server: Server, since: BinlogPosition) -> Rows:
 def position(server: Server) -> str:
     """Return `gtid_executed`, or MariaDB's `gtid_current_pos`."""
     data = server.data
-    return _positions(data.current_position(server.server_id)) if server.release.mariadb else str(data.executed)
+    return (
+        _positions(*data.current_position(server.server_id).values()) if server.release.mariadb else str(data.executed)
+    )
 
 
-def _positions(*transactions: Transaction | None) -> str:
-    return ",".join(transaction.mariadb_gtid for transaction in transactions if transaction is not None)
+def _positions(*transactions: Transaction) -> str:
+    return ",".join(transaction.mariadb_gtid for transaction in sorted(transactions, key=lambda entry: entry.domain))
 
 
 def _dynamic(server: Server) -> Row:
@@ -83,8 +85,8 @@ def _dynamic(server: Server) -> Row:
     return {
         **row,
         "executed": position(server),
-        "binlog_pos": _positions(*data.history[-1:]),
-        "replica_pos": _positions(data.replicated),
+        "binlog_pos": _positions(*data.logged_position.values()),
+        "replica_pos": _positions(*data.replicated.values()),
         "binlog_state": _positions(*data.binlog_state.values()),
     }
 
@@ -136,14 +138,14 @@ def _replication(server: Server) -> Rows:
     }
     if not server.release.mariadb:
         gtids = {"Auto_Position": 1, "Retrieved_Gtid_Set": str(server.data.retrieved)}
-        return [{**row, **gtids, "Channel_Name": "", "Source_UUID": channel.source_uuid}]
+        return [{**row, **gtids, "Channel_Name": info.name, "Source_UUID": channel.source_uuid}]
     return [
         {
             **row,
-            "Connection_name": "",
+            "Connection_name": info.name,
             "Master_Server_Id": channel.source_server_id,
             "Using_Gtid": info.using_gtid.title(),
-            "Gtid_IO_Pos": _positions(channel.received),
+            "Gtid_IO_Pos": _positions(*channel.received.values()),
             "Slave_heartbeat_period": info.heartbeat_s,
             "Slave_received_heartbeats": channel.heartbeat_count,
         }
@@ -156,7 +158,7 @@ def _heartbeats(server: Server) -> Rows:
         return []
     age_us = None if channel.contact_s is None else int((server.world.now_s - channel.contact_s) * 1e6)
     counts = {"heartbeats": channel.heartbeat_count, "age_us": age_us, "whole": int(not channel.has_half)}
-    return [{"channel": "", "period": info.heartbeat_s, **counts}]
+    return [{"channel": info.name, "period": info.heartbeat_s, **counts}]
 
 
 def _connections(server: Server) -> Rows:
@@ -165,11 +167,12 @@ def _connections(server: Server) -> Rows:
         return []
     timers = {"CONNECTION_RETRY_INTERVAL": info.retry_s, "CONNECTION_RETRY_COUNT": info.retry_count}
     login = {"USER": REPLICATION_USER, "GET_PUBLIC_KEY": "YES"}
-    return [{"CHANNEL_NAME": "", "HEARTBEAT_INTERVAL": info.heartbeat_s, **timers, **login}]
+    return [{"CHANNEL_NAME": info.name, "HEARTBEAT_INTERVAL": info.heartbeat_s, **timers, **login}]
 
 
 def _filters(server: Server) -> Rows:
-    rule = {"CHANNEL_NAME": "", "FILTER_NAME": "REPLICATE_IGNORE_DB", "FILTER_RULE": _FILTERED}
+    name = server.data.channel.name if server.data.channel else ""
+    rule = {"CHANNEL_NAME": name, "FILTER_NAME": "REPLICATE_IGNORE_DB", "FILTER_RULE": _FILTERED}
     return [rule] if server.has_filter else []
 
 
@@ -246,6 +249,8 @@ def _settings(server: Server) -> Rows:
     if not server.release.mariadb:
         values |= {"offline_mode": server.variables.offline_mode, "enforce_gtid_consistency": "ON"}
         values |= {"replica_parallel_workers": 4, "replica_preserve_commit_order": True}
+    else:
+        values["gtid_domain_id"] = server.domain
     return _named(values)
 
 

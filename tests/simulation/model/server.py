@@ -93,6 +93,7 @@ class Server:
         option_file: The variables at a start.
         flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
         has_filter: Its option file has `replicate_ignore_db = reports`.
+        domain: MariaDB's `gtid_domain_id`.
         has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
@@ -118,6 +119,7 @@ class Server:
     option_file: Variables
     flushes: bool = True
     has_filter: bool = False
+    domain: int = 0
     running: bool = False
     hung: bool = False
     is_behind_forwarder: bool = False
@@ -342,14 +344,16 @@ class Server:
 
     def _own_transaction(self, row: int | None, transfer_s: float) -> Transaction:
         self.has_written |= row is not None
-        return Transaction(self.data.server_uuid, self.server_id, self.next_number, row, self.world.now_s, transfer_s)
+        number, now_s = self.next_number, self.world.now_s
+        return Transaction(self.data.server_uuid, self.server_id, number, row, now_s, transfer_s, self.domain)
 
     @property
     def next_number(self) -> int:
         """The number in the GTID of its next own transaction."""
         data = self.data
         if self.release.mariadb:
-            known = (*data.binlog_state.values(), *filter(None, [data.replicated]))
+            newest = (*data.binlog_state.values(), *data.replicated.values())
+            known = tuple(earlier for earlier in newest if earlier.domain == self.domain)
         else:
             known = tuple(earlier for earlier in data.history if earlier.server_uuid == data.server_uuid)
         return 1 + max((earlier.number for earlier in known), default=0)

@@ -17,7 +17,7 @@ from tests.simulation.model.session import UNPRIVILEGED, Session
 
 APPLIER_ID: Final = 0
 """The connection ID of every applier."""
-_MUST_STOP, _NOT_CONFIGURED, _NO_SUCH_SESSION = 3081, 1200, 1094
+_MUST_STOP, _NOT_CONFIGURED, _NO_SUCH_SESSION, _NO_SUCH_CHANNEL = 3081, 1200, 1094, 3074
 
 
 async def apply(session: Session, operation: op.Operation) -> None:
@@ -114,7 +114,15 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
     if server.stalled is WaitCause.STORAGE:  # Each of these statements writes the state of the channel.
         await server.world.until(lambda: server.stalled is not WaitCause.STORAGE)
     channel, info = server.channel, server.data.channel
+    name = operation.config.name if isinstance(operation, op.ChangeSource) else getattr(operation, "channel", None)
+    is_other = name is not None and name != (info.name if info else "")
     match operation:
+        case op.ChangeSource() if is_other and info is not None:
+            raise NotImplementedError(f"the model has no second channel: {name!r} beside {info.name!r}")
+        case op.StopReplica() | op.ResetReplica() if is_other and not name:
+            pass  # The default channel exists without a configuration.
+        case _ if is_other and not isinstance(operation, op.ChangeSource):
+            raise StatementFailed(str(server.key), _NO_SUCH_CHANNEL, "The channel does not exist")
         case op.StopReplica(threads=threads):
             await channel.stop(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
         case op.ChangeSource(config=config):
@@ -132,6 +140,7 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
                     retry.total_seconds() if retry else info.retry_s,
                     info.delay_s if config.sql_delay is None else config.sql_delay.total_seconds(),
                     info.using_gtid if config.keep_position else config.using_gtid,
+                    config.name,
                 )
             )
         case op.ResetReplica():

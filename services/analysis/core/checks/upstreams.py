@@ -22,7 +22,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
                     yield Seen(server.key, f"{described(channel)} has not moved to the new primary", remedy)
             elif state is UpstreamState.REMOVED:
                 yield Seen(server.key, f"{described(channel)} was removed, but still exists", "see `primacy blockers`")
-            elif obstacle := why_immovable(channel, server, view.in_order()):
+            elif obstacle := why_immovable(channel, server, list(view.in_order())):
                 yield Seen(
                     server.key, f"{described(channel)} would not move to a new primary", f"{obstacle}; then {accept}"
                 )

@@ -210,17 +210,19 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     last = [old_primary] if run.recovery.promotion_position is not None and old_primary in _followers(run) else []
     first = [key for key in _followers(run) if key not in last]
 
-    if not run.is_done(StepKind.PUBLISH):
-        # Under strict durability, no commit completes before a replica is re-pointed.
-        repoints = [_repoint_step(run, key) for key in first if not _needs_relay_log(run, key)]
-        published = yield from execute(Step(0, StepKind.PUBLISH, successor), then=repoints)
-        if isinstance(published, PublishResult):
-            run.update(epoch=published.epoch)
-
     # A channel that the promotion has left is stopped with all others, and may have the name of an upstream.
     upstreams = upstream_steps(run.successor, run.policy.upstreams, is_primary=True, starts=True)
     is_detached = promoted is not None and promoted.reading is not None and not promoted.reading.channels
-    yield from _repoint(run, first, upstreams if is_detached else ())
+    beside = upstreams if is_detached else []
+
+    if not run.is_done(StepKind.PUBLISH):
+        # Under strict durability, no commit completes before a replica is re-pointed.
+        repoints = [_repoint_step(run, key) for key in first if not _needs_relay_log(run, key)]
+        published = yield from execute(Step(0, StepKind.PUBLISH, successor), then=[*repoints, *beside])
+        if isinstance(published, PublishResult):
+            run.update(epoch=published.epoch)
+
+    yield from _repoint(run, first, beside)
     yield from _repoint(run, last)
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))
