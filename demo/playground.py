@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
 import io
@@ -47,6 +48,7 @@ _OUTAGE_NS: Final = 2_000_000_000
 
 def main() -> int:
     """Run the playground; return the exit code."""
+    argparse.ArgumentParser(prog="python -m demo.playground", description=__doc__).parse_args()
     narrator = Narrator()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell starts background jobs with SIGINT ignored.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
@@ -85,9 +87,11 @@ async def _configure(narrator: Narrator, fleet: Fleet, nodes: Sequence[NodeAddre
 
 def _print_instructions(narrator: Narrator, fleet: Fleet, nodes: Sequence[NodeAddress], directory: Path) -> None:
     narrator.stage("The playground is ready; Ctrl-C stops it")
+    root = fleet.credentials.root
     places = {
         "web console": f"http://{nodes[0].endpoint(Service.GATEWAY)}/",
         "servers": ", ".join(f"{server.name} {server.endpoint}" for server in fleet),
+        "SQL login": f"{root.user}, with the password in {root.password_file(directory)}",
         "logs": str(directory / "data"),
     }
     narrator.show(columns([(name, strong(place)) for name, place in places.items()]))
@@ -95,7 +99,7 @@ def _print_instructions(narrator: Narrator, fleet: Fleet, nodes: Sequence[NodeAd
     narrator.say(strong(f"  export PATH={Path(sys.executable).parent}:$PATH PRIMACY_NODES={nodes[0]}"))
     narrator.say(strong("  primacy status"), "    whether the cluster is healthy, and what a failover would do")
     narrator.say(strong("  primacy blockers"), "  why no recovery starts")
-    narrator.show([line(), line(f"An application writes to the primary, {fleet.primary.name}. Type here:")])
+    narrator.show([line(), line(f"An application writes to the writable server, {fleet.primary.name}. Type here:")])
     narrator.show(columns([(strong(f"  {verb} {fleet.primary.name}"), effect) for verb, effect in _COMMANDS.items()]))
     narrator.show([line()])
 

@@ -172,12 +172,18 @@ class Workstation:
         self._world.sites[HOST] = "office"
         self._process = installation.process_on(HOST)
         self._nodes = nodes
+        self._named: dict[str, str] = {}
         self.refusal = ""
 
     async def run(self, line: str) -> bool:
         """Run `primacy LINE`, without waiting for a recovery that it starts; return whether it was accepted."""
         call = call_of(line)
         assert call is not None, line
+        match request := call[1]:  # The API takes the scope of a policy by its id, which `primacy` looks up.
+            case registry_pb2.SetClusterNameRequest():
+                self._named[request.alias] = request.cluster
+            case registry_pb2.SetPolicyRequest() if request.policy.cluster_id in self._named:
+                request.policy.cluster_id = self._named[request.policy.cluster_id]
         problem = await self._process.spawn(self._send(*call))
         self._world.note(f"primacy {line}{problem and f': {problem[:200]}'}")
         self.refusal = problem

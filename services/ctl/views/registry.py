@@ -38,23 +38,23 @@ def item_lines(kind: str, items: Sequence[Any]) -> list[Line]:
     return columns(rows) or [line(nothing)]
 
 
-def written_line(item: Any, *, removed: bool = False) -> Line:
-    """Return the sentence that confirms that an item was stored, or removed."""
-    stored, absent = _sentences(item)
+def written_line(item: Any, named: str = "", *, removed: bool = False) -> Line:
+    """Return the sentence that confirms that an item was stored, or removed; `named` is as for `scope_text`."""
+    stored, absent = _sentences(item, named)
     return line(f"{absent if removed else stored}.")
 
 
-def planned_policy_line(policy: registry_pb2.Policy) -> Line:
+def planned_policy_line(policy: registry_pb2.Policy, named: str) -> Line:
     """Return the sentence about a policy that was only validated."""
-    scope = "the fleet" if policy.fleet else scope_text(policy)
+    scope = "the fleet" if policy.fleet else scope_text(policy, named)
     return line(f"The policy of {scope} would set {_policy_fields(policy)}{_until(policy)}. Nothing was changed.")
 
 
-def _sentences(item: Any) -> tuple[str, str]:
+def _sentences(item: Any, named: str) -> tuple[str, str]:
     """Return the sentences for an item that was stored, and for one that was removed."""
     match item:
         case registry_pb2.Downtime():
-            subject = f"The downtime of {scope_text(item)}"
+            subject = f"The downtime of {scope_text(item, named)}"
             return f"{subject} lasts until {time_text(item.end_time)}", f"{subject} has ended"
         case registry_pb2.InstancePromotionRule():
             subject = f"The promotion rule of {endpoint_text(item.instance)}"
@@ -79,7 +79,7 @@ def _sentences(item: Any) -> tuple[str, str]:
             subject = f"The setting {item.name}"
             return f"{subject} is now {item.value}", f"{subject} has its default again"
         case _:
-            subject = f"The policy of {'the fleet' if item.fleet else scope_text(item)}"
+            subject = f"The policy of {'the fleet' if item.fleet else scope_text(item, named)}"
             return f"{subject} now sets {_policy_fields(item)}{_until(item)}", f"{subject} was deleted"
 
 
@@ -144,13 +144,11 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
 """The view of each kind of item, and what is said if there are none."""
 
 
-def scope_text(
-    item: registry_pb2.Policy | registry_pb2.Downtime | policy_pb2.PolicySource,
-) -> str:
-    """Return the server or cluster that an item is about, else `fleet`."""
+def scope_text(item: registry_pb2.Policy | registry_pb2.Downtime | policy_pb2.PolicySource, named: str = "") -> str:
+    """Return the server or cluster that an item is about, else `fleet`; `named` is the user's word for the cluster."""
     if item.instance:
         return endpoint_text(item.instance)
-    return f"cluster {item.cluster_id}" if item.cluster_id else "fleet"
+    return f"cluster {named or item.cluster_id}" if item.cluster_id else "fleet"
 
 
 def _expiry(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | registry_pb2.Policy) -> Cell:

@@ -75,7 +75,7 @@ def adoption(node: RecoveryNode, record: PublishedPrimary, successor: Instance, 
         record.cluster_id,
         record.endpoint,
         started_by=owner,
-        cluster_alias=record.alias,
+        cluster_alias=node.state.alias_of(record),
         failed_server_uuid=record.server_uuid,
         successor=successor.key,
         successor_server_uuid=successor.server_uuid,
@@ -111,6 +111,8 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
     recovery = recovery_of_finding(node, finding, gates)
     if not action.is_reported and not recovery.kind.counts_as_promotion:
         recovery = replace(recovery, orchestrator_code="", detect_time=recovery.start_time)
+    if not action.is_reported and record is not None:  # The cluster may have been named since it was published.
+        recovery = replace(recovery, cluster_alias=node.state.alias_of(record))
     if action.row is Row.ADOPT:
         recovery = replace(recovery, terms=Terms(successor=action.target))
     elif action.target is not None:
@@ -135,7 +137,7 @@ def requested_attachment(
         kind,
         primary.cluster_id,
         server.key,
-        cluster_alias=primary.alias,
+        cluster_alias=node.state.alias_of(primary),
         failed_server_uuid=server.server_uuid,
         successor=primary.endpoint,
         successor_server_uuid=primary.server_uuid,

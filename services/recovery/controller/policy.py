@@ -129,7 +129,8 @@ class Policies:
         """Raise an error unless servers in this scope may be changed."""
         policy = self.policy(cluster_id, instance)
         if policy.mode is not Mode.ACT:
-            raise ObserveOnly(policy.mode.value, policy.source_of("mode"), remedy_of(policy.scope_of("mode")))
+            remedy = remedy_of(policy.scope_of("mode"), self._node_state.registry)
+            raise ObserveOnly(policy.mode.value, policy.source_of("mode"), remedy)
 
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
         return self.policy(cluster_id, instance).mode is Mode.ACT
@@ -138,7 +139,7 @@ class Policies:
         """Return what keeps primacy from applying the durability of a cluster, with the remedy; empty = nothing."""
         policy = self.policy(primary.cluster_id, primary.key)
         if policy.mode is not Mode.ACT:
-            return f"the mode is `{policy.mode.value}`: {remedy_of(policy.scope_of('mode'))}"
+            return f"the mode is `{policy.mode.value}`: {remedy_of(policy.scope_of('mode'), self._node_state.registry)}"
         if (switch := self._node_state.registry.recoveries_off) is not None:
             return (
                 f"recoveries are disabled by {author(switch.written)}: `primacy setting set recoveries on --reason WHY`"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -29,6 +30,16 @@ class Cluster:
     group_name: str = ""
     suspect_count: int = 0
     upstreams: tuple[Upstream, ...] = ()
+
+    @property
+    def scope_argument(self) -> str:
+        """How `primacy policy set` names it. An alias that a server reports may also be that of another cluster."""
+        return scope_argument(self.cluster_id, self.alias if self.alias_from_registry else "")
+
+
+def scope_argument(cluster_id: str, name: str) -> str:
+    """Return the name of a cluster if `primacy policy set` would read it as that cluster, else its id."""
+    return name if name != "fleet" and re.fullmatch(r"\w[\w.-]*", name) else cluster_id
 
 
 @dataclass(frozen=True)  # No slots: the cached indexes are stored in `__dict__`.
@@ -67,6 +78,10 @@ class TopologySnapshot:
     def members(self, cluster_id: str) -> tuple[Instance, ...]:
         """Return the instances of a cluster, by endpoint."""
         return tuple(self.instances[key] for key in sorted(self._members.get(cluster_id, ())))
+
+    def scope_argument(self, cluster_id: str) -> str:
+        """Return how `primacy policy set` names a cluster."""
+        return self.clusters[cluster_id].scope_argument if cluster_id in self.clusters else cluster_id
 
     def known_as(self, endpoint: InstanceKey) -> InstanceKey:
         """Return the endpoint under which a server is listed; the given one if it is unknown."""

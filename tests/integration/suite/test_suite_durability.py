@@ -207,6 +207,35 @@ async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_com
         assert free.endpoint in await suite.node(1).primaries()
 
 
+async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(lab: Lab, tmp_path: Path) -> None:
+    p, r = fleet = await lab.deploy("p@dc1 -> r@dc1")
+    cluster = Cluster(fleet, tmp_path)
+    async with cluster.suite as suite:
+        await cluster.settle()
+        node = f"--nodes={suite.node(1).node}"
+        assert (await primacy("name", "set", p.endpoint, "shop", node)).code == 0
+        command = ("policy", "set", "shop", "--durability=strict", "--reason=test", node)
+
+        refused = await primacy(*command)
+        assert refused.code != 0
+        assert "INSERT ON mysql.plugin" in " ".join(refused.err.split())
+        assert "The policy of cluster shop now sets" in refused.out
+
+        await fleet.permit(Task.INSTALL_PLUGINS)
+        await fleet.caught_up()
+        done = await primacy(*command)
+        assert done.code == 0, done.err
+        await cluster.protected(p, r)
+        assert {recovery.cluster_alias for recovery in await suite.node(1).recoveries()} == {"shop"}
+        r.kill()
+
+        async def advises_by_name() -> bool:
+            words = (await primacy("findings", node)).out.split()
+            return "policy set shop --durability async" in " ".join(words)
+
+        await cluster.until(advises_by_name)
+
+
 async def test_appliers_with_few_privileges_survive_the_release_of_waiting_commits(lab: Lab, tmp_path: Path) -> None:
     options = ("--rpl-semi-sync-source-timeout=86400000",)
     p, r = fleet = await lab.deploy("p -> r", semi_sync=True, options=options)

@@ -113,7 +113,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         held = "`primacy blockers` shows why no automatic recovery starts"
         return _answer(first, str(first.key)), f"`primacy failover {first.key}` promotes a replica; or {held}"
     if _commits_wait(first, view):
-        remedy = _unblock_commits(first)
+        remedy = _unblock_commits(view)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
@@ -257,8 +257,8 @@ def _return_to_group(member: Instance) -> str:
     return f"{join}; if it has left the group for good: `primacy forget {member.key}`"
 
 
-def _unblock_commits(primary: Instance) -> str:
-    lower = f"`primacy policy set {primary.cluster_id} --durability async --reason …`"
+def _unblock_commits(view: ClusterView) -> str:
+    lower = f"`primacy policy set {view.cluster.scope_argument} --durability async --reason …`"
     return f"start or repair a replica that acknowledges; or accept unprotected writes: {lower}"
 
 
@@ -268,8 +268,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
         if durability is not None and primary.group is None:
             if cause := why_not_in_force(durability, primary, view.in_order()):
                 level = value_text(durability)
-                plan = f"`primacy policy set {primary.cluster_id} --durability {level} --plan --reason …`"
-                remedy = _unblock_commits(primary) if state.lacks_replicas else f"{plan} shows what is missing"
+                plan = f"`primacy policy set {view.cluster.scope_argument} --durability {level} --plan --reason …`"
+                remedy = _unblock_commits(view) if state.lacks_replicas else f"{plan} shows what is missing"
                 yield Seen(primary.key, f"durability is {level}, but {cause}", remedy)
             continue
         required = max(
@@ -283,7 +283,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             remedy = "repair the replicas, or enable semi-synchronous replication on more of them"
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
-            accept = f"primacy policy set {primary.cluster_id} --durability {'semi-sync' if count else 'async'}"
+            level = "semi-sync" if count else "async"
+            accept = f"primacy policy set {view.cluster.scope_argument} --durability {level}"
             remedy = f"restore its semi-synchronous settings; if the change is intended: `{accept} --reason …`"
         yield Seen(primary.key, f"{required} of its replicas should acknowledge each commit, but {cause}", remedy)
 

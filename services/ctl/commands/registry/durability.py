@@ -22,7 +22,7 @@ _PRICES: Final = {
     Durability.ASYNC: "a failover may lose acknowledged writes; commits that wait now are acknowledged",
     Durability.SEMI_SYNC: "each commit takes a round trip to a replica; after a timeout, writes are unprotected",
     Durability.STRICT: f"each commit takes a round trip to a replica; {_STRICT}",
-    Durability.STRICT_CROSS_SITE: f"each commit takes a round trip to a replica in another data centre; {_STRICT}",
+    Durability.STRICT_CROSS_SITE: f"each commit takes a round trip to a replica in another site; {_STRICT}",
 }
 _LONGEST_S: Final = 60.0
 _POLL_S: Final = 0.5
@@ -52,20 +52,39 @@ def durability_lines(durability: Durability, plan: recovery_pb2.Plan) -> list[Li
 async def await_durability(session: CommandSession, policy: registry_pb2.Policy) -> None:
     """Return when the servers have their settings, and a strict durability is confirmed; or raise `CtlError`."""
     deadline_s = time.monotonic() + _LONGEST_S
-    while problem := await _why_pending(session, policy):
+    latest = await _latest_recovery(session, policy)
+    earlier_id = latest.recovery_id if latest.HasField("end_time") else ""  # Its cause may have been removed since.
+    while problem := await _why_pending(session, policy, latest):
+        if latest.recovery_id != earlier_id and (refusal := _why_no_plugins(latest)):
+            raise CtlError(f"the policy is stored, but not in force: {refusal}; then repeat this command", Exit.REFUSED)
         if time.monotonic() > deadline_s:
             raise CtlError(
                 f"the policy is stored, but not in force yet: {problem}; `primacy recoveries` shows the attempts",
                 Exit.REFUSED,
             )
         await asyncio.sleep(_POLL_S)
+        latest = await _latest_recovery(session, policy)
 
 
-async def _why_pending(session: CommandSession, policy: registry_pb2.Policy) -> str:
-    listing = recovery_pb2.ListRecoveriesRequest(cluster=policy.cluster_id, page_size=1)
-    for recovery in (await session.suite.first(RECOVERY.call(lambda stub: stub.ListRecoveries, listing))).recoveries:
-        if recovery.state == recovery_pb2.Recovery.STATE_RUNNING:
-            return f"recovery {recovery.recovery_id} is running"
+async def _latest_recovery(session: CommandSession, policy: registry_pb2.Policy) -> recovery_pb2.Recovery:
+    """Return the newest recovery of the cluster of a policy; an empty one if there is none."""
+    listing = recovery_pb2.ListRecoveriesRequest(
+        cluster=policy.cluster_id, page_size=1, view=recovery_pb2.RECOVERY_VIEW_FULL
+    )
+    response = await session.suite.first(RECOVERY.call(lambda stub: stub.ListRecoveries, listing))
+    return next(iter(response.recoveries), recovery_pb2.Recovery())
+
+
+def _why_no_plugins(recovery: recovery_pb2.Recovery) -> str:
+    """Return why a server refused to install a plugin, with the remedy; empty if none did. Waiting does not help."""
+    steps = recovery.steps if recovery.HasField("end_time") else ()
+    refused = (step for step in steps if step.error.startswith("INSTALL PLUGIN"))
+    return next((f"{endpoint_text(step.instance)} refused {step.error}" for step in refused), "")
+
+
+async def _why_pending(session: CommandSession, policy: registry_pb2.Policy, latest: recovery_pb2.Recovery) -> str:
+    if latest.state == recovery_pb2.Recovery.STATE_RUNNING:
+        return f"recovery {latest.recovery_id} is running"
     plan, durability = await plan_durability(session, policy), values_of(policy)["durability"]
     for step in plan.steps:
         if step.statements and not plan.refusal:

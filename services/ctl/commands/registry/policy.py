@@ -41,7 +41,7 @@ from services.shared.registry.policy import (
 from services.shared.runtime.values import parse_duration
 
 ScopeArgument = Annotated[
-    str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its id, alias or any member), or HOST:PORT.")
+    str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its name or id), or HOST:PORT for one server.")
 ]
 app = typer.Typer(help="Decide what automatic recovery may do, and how much it may lose.", no_args_is_help=True)
 
@@ -116,12 +116,12 @@ async def set_policy(
     request.update_mask.paths.extend(["*"] if replace else [*values, "expire_after"])
     await set_subject(session.suite, request, scope)
     if "durability" in values:
-        await _set_durability(session, request, values["durability"], only_plan=plan)
+        await _set_durability(session, request, scope, values["durability"], only_plan=plan)
     elif plan:
         policy = await _validate(session, request)
-        session.show(lambda: [planned_policy_line(policy)], policy)
+        session.show(lambda: [planned_policy_line(policy, scope)], policy)
     else:
-        await write(session, lambda stub: stub.SetPolicy, request)
+        await write(session, lambda stub: stub.SetPolicy, request, named=scope)
 
 
 async def _validate(session: CommandSession, request: pb.SetPolicyRequest) -> pb.Policy:
@@ -132,7 +132,7 @@ async def _validate(session: CommandSession, request: pb.SetPolicyRequest) -> pb
 
 
 async def _set_durability(
-    session: CommandSession, request: pb.SetPolicyRequest, durability: Durability, *, only_plan: bool
+    session: CommandSession, request: pb.SetPolicyRequest, scope: str, durability: Durability, *, only_plan: bool
 ) -> None:
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
     if request.policy.instance:
@@ -153,7 +153,7 @@ async def _set_durability(
         session.show(lambda: durability_lines(durability, plan), plan)
     if only_plan:
         return
-    await write(session, lambda stub: stub.SetPolicy, request)
+    await write(session, lambda stub: stub.SetPolicy, request, named=scope)
     if is_held:
         raise CtlError(f"the policy is stored, but not applied while {plan.refusal_reason}", Exit.REFUSED)
     if is_checked and not plan.refusal:
@@ -178,7 +178,7 @@ async def show_effective(
     session: CommandSession,
     scope: Annotated[
         str,
-        typer.Argument(metavar="SCOPE", help="A cluster (its id, alias or any member), or HOST:PORT; default: fleet."),
+        typer.Argument(metavar="SCOPE", help="A cluster (its name or id), or HOST:PORT; default: fleet."),
     ] = "fleet",
 ) -> None:
     """Show the effective policy of a scope with the source of each field, and the global switch and brake."""

@@ -80,6 +80,7 @@ async def write(
     request: RequestT,
     *,
     subject: str = "",
+    named: str = "",
     removes: bool = False,
 ) -> None:
     """Change an item, and confirm that with a sentence.
@@ -87,6 +88,7 @@ async def write(
     Args:
         request: The request, without its subject.
         subject: Target, scope or cluster of the request as the user named it; empty = it has none.
+        named: How the user named a subject that the request already contains.
         removes: The item no longer exists afterwards.
     """
     try:
@@ -98,7 +100,7 @@ async def write(
             raise
         raise CtlError(f"{error}; use --force to accept it anyway", error.exit_code) from None
     item = getattr(response, response.DESCRIPTOR.fields[0].name)
-    session.show(lambda: [written_line(item, removed=removes)], item)
+    session.show(lambda: [written_line(item, subject or named, removed=removes)], item)
 
 
 async def show_list(

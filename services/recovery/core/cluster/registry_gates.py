@@ -26,6 +26,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, Record
 from services.recovery.core.model.step import RecoveryState
 from services.shared.registry.items import Registry, Scope, author, end_of
 from services.shared.registry.policy import FIELDS, Mode, Policy, option_name, value_text
+from services.shared.topology.snapshot import scope_argument
 
 COUNT_SETTING: Final = "brake.recoveries"
 """Setting: maximum number of recoveries, absolute or as a share of the clusters (`40%`); `0` = no brake."""
@@ -169,7 +170,7 @@ def moment(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M:%S} UTC"
 
 
-def remedy_of(scope: Scope | None) -> str:
+def remedy_of(scope: Scope | None, registry: Registry) -> str:
     """Return how to let recovery act if a policy forbids it, in one sentence.
 
     Args:
@@ -177,8 +178,7 @@ def remedy_of(scope: Scope | None) -> str:
     """
     if scope is None:
         return "recovery.policy = act allows recoveries by this node"
-    name = str(scope.instance) if scope.instance is not None else scope.cluster_id or "fleet"
-    return f"`primacy policy set {name} --mode act --reason …` allows recoveries"
+    return f"`primacy policy set {_name(scope, registry) or 'fleet'} --mode act --reason …` allows recoveries"
 
 
 def policy(_: Finding, context: GateContext) -> Closed | None:
@@ -188,7 +188,8 @@ def policy(_: Finding, context: GateContext) -> Closed | None:
     reason = f"the mode is `{mode.value}`, from {source}: no server is changed, not even on request"
     stored = context.policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
-    return Closed(BlockerKind.POLICY, reason, remedy_of(context.policy.scope_of("mode")), until, stored.written.owner)
+    remedy = remedy_of(context.policy.scope_of("mode"), context.registry)
+    return Closed(BlockerKind.POLICY, reason, remedy, until, stored.written.owner)
 
 
 def switch(_: Finding, context: GateContext) -> Closed | None:
@@ -218,15 +219,18 @@ def downtime(finding: Finding, context: GateContext) -> Closed | None:
     if item is not None:
         scope, end_time = Scope.of(item), end_of(item)
         reason = f"{scope} is in downtime until {moment(end_time)}, by {author(item.written)}"
-        unblocks = f"`primacy downtime end {_name(scope)}` ends the downtime; or wait until it ends"
+        unblocks = f"`primacy downtime end {_name(scope, context.registry)}` ends the downtime; or wait until it ends"
         return Closed(BlockerKind.DOWNTIME, reason, unblocks, end_time, item.written.owner)
     if not finding.downtimed:
         return None
     return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", "wait until it ends")
 
 
-def _name(scope: Scope) -> str:
-    return str(scope.instance) if scope.instance is not None else scope.cluster_id
+def _name(scope: Scope, registry: Registry) -> str:
+    if scope.instance is not None:
+        return str(scope.instance)
+    named = registry.names.get(scope.cluster_id)
+    return scope_argument(scope.cluster_id, named.alias if named is not None else "")
 
 
 def observers(finding: Finding, context: GateContext) -> Closed | None:
@@ -235,7 +239,8 @@ def observers(finding: Finding, context: GateContext) -> Closed | None:
     reason = finding.observation.reason_to_wait(context.policy.min_observers, context.policy.without_observers)
     if not reason:
         return None
-    asking_fewer = f"`primacy policy set {finding.cluster_id} --observers 1 --without act --reason WHY`"
+    cluster = _name(Scope(finding.cluster_id), context.registry)
+    asking_fewer = f"`primacy policy set {cluster} --observers 1 --without act --reason WHY`"
     unblocks = f"wait for the same result on enough nodes; or {asking_fewer} lets one node decide"
     stored = context.policy.sources.get("min_observers", pb.Policy())
     return Closed(BlockerKind.OBSERVERS, reason, unblocks, by=stored.written.owner)

@@ -110,14 +110,14 @@ def _split(server: InstanceKey) -> str:
     return f"`primacy split {server} --name NEW` keeps it as a cluster of its own"
 
 
-def _of_loss(policy: Policy, action: Action) -> str:
+def _of_loss(policy: Policy, action: Action, scope: str) -> str:
     """Return how an operator accepts the loss for which a failover is refused."""
     start, is_strict = f"start {action.server} with its data", policy.durability and policy.durability.is_strict
     if action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
         accept = f"failover {action.server}"
     elif is_strict or policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
         option = "--durability async" if is_strict else "--loss availability-first"
-        accept = f"policy set {action.finding.cluster_id} {option} --reason WHY"
+        accept = f"policy set {scope} {option} --reason WHY"
     else:
         start = f"start {action.server} or its silent replicas"
         accept = f"{'recover' if action.is_reported else 'failover'} {action.server}"
@@ -154,7 +154,8 @@ def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
     if any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
         reason = reason if action.is_reported else f"{action.finding.description}; {reason}"
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.state.policy, action))
+        scope = members.state.snapshot.scope_argument(action.finding.cluster_id)
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.state.policy, action, scope))
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
     if remedy := _of_standby(members, action, plan):

@@ -159,7 +159,8 @@ def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceK
     if staying >= needed:
         return ""
     drained = ", ".join(map(str, sorted(situation.policy.drained - {place.primary.key})))
-    lowering = f"`primacy policy set {place.record.alias} --durability async --reason WHY`"
+    scope = situation.snapshot.scope_argument(place.record.cluster_id)
+    lowering = f"`primacy policy set {scope} --durability async --reason WHY`"
     remedy = f"undrain {drained} first" if drained else f"add a replica, or accept a possible loss with {lowering}"
     return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
 

@@ -94,9 +94,10 @@ def plan_rebuild(situation: Situation) -> Plan:
             f" backup after `primacy errant export {server.key}`, then `primacy rejoin {server.key}`"
         )
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
+    scope = situation.snapshot.scope_argument(primary.cluster_id)
     donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))
     if (donor := next(donors, None)) is None:
-        by_hook = f"`primacy policy set {primary.cluster_id} --rebuild-by-hook --reason WHY` copies it with the hook"
+        by_hook = f"`primacy policy set {scope} --rebuild-by-hook --reason WHY` copies it with the hook"
         by_hook = by_hook if situation.rebuild_hook else "use a `rebuild` hook"
         reason = (
             f"no healthy server has a version from which {server.key} ({server.version}) can be cloned: run that"
@@ -107,7 +108,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if donor is primary and _commits_wait(primary, situation):
         reason = (
             f"{primary.key} is the only donor, and no copy completes while its commits wait for a replica: start"
-            f" another replica, or `primacy policy set {primary.cluster_id} --durability async --reason WHY`"
+            f" another replica, or `primacy policy set {scope} --durability async --reason WHY`"
             " until the rebuild ends"
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
@@ -142,9 +143,10 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
     acknowledging = _acknowledging(primary, situation)
     is_required = server.key in acknowledging and len(acknowledging) <= (primary.semi_sync.wait_for_replica_count or 1)
     if primary.semi_sync.source_enabled and is_required:
+        scope = situation.snapshot.scope_argument(primary.cluster_id)
         return PlanRefusal.VETO, (
             f"commits on {primary.key} would wait for {server.key} during the copy:"
-            f" add a replica that acknowledges, or `primacy policy set {primary.cluster_id} --durability async"
+            f" add a replica that acknowledges, or `primacy policy set {scope} --durability async"
             " --reason WHY` until the rebuild ends"
         )
     return None

@@ -196,7 +196,8 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     """Plan to change the source side of an instance, its replica side, or both."""
     instance = context.instance
     if context.policy.durability is not None:
-        remedy = f"`primacy policy set {instance.cluster_id} --durability LEVEL --reason …`"
+        scope = context.snapshot.scope_argument(instance.cluster_id)
+        remedy = f"`primacy policy set {scope} --durability LEVEL --reason …`"
         raise Refused(ChangeRefusal.UNSUPPORTED, f"the durability of its cluster decides this setting: use {remedy}")
     wanted = {"source": context.request.source_side, "replica": context.request.replica_side}
     has = {"source": instance.semi_sync.source_enabled, "replica": instance.semi_sync.replica_enabled}
