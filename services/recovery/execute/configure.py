@@ -16,6 +16,7 @@ from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import ServerTimeout
+from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.topology.channel import ThreadState
 
 
@@ -32,7 +33,7 @@ def configure(work: AnyWork) -> StepResult:
                 work.send_all((operation,), step.operations[index + 1 :])
         except StepFailed as failed:
             if isinstance(operation, InstallSemiSync):
-                failed.error += "; grant recovery's account INSERT ON mysql.plugin, or install the plugins by hand"
+                failed.error += f"; {PLUGINS_REMEDY}"
             raise
         except ServerTimeout as silent:
             if isinstance(operation, ReleaseCommits):  # A repetition would only add a waiting commit.

@@ -13,6 +13,9 @@ from typing import Final
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.dialect import account as quoted_account
 
+PLUGINS_REMEDY: Final = "grant recovery's account INSERT ON mysql.plugin, or install the plugins by hand"
+"""Ends the error of a step in which a server refused to install the semi-sync plugins."""
+
 
 class Task(Enum):
     """What privileges are needed for; the value completes "needed to ..."."""

@@ -15,6 +15,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import Line, dim, endpoint_text, line, strong
 from services.ctl.views.plan import warning_lines
+from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.registry.policy import Durability, value_text, values_of
 
 _STRICT: Final = "without one, no commit completes; a failover that could lose an acknowledged write is refused"
@@ -78,7 +79,7 @@ async def _latest_recovery(session: CommandSession, policy: registry_pb2.Policy)
 def _why_no_plugins(recovery: recovery_pb2.Recovery) -> str:
     """Return why a server refused to install a plugin, with the remedy; empty if none did. Waiting does not help."""
     steps = recovery.steps if recovery.HasField("end_time") else ()
-    refused = (step for step in steps if step.error.startswith("INSTALL PLUGIN"))
+    refused = (step for step in steps if step.error.endswith(PLUGINS_REMEDY))
     return next((f"{endpoint_text(step.instance)} refused {step.error}" for step in refused), "")
 
 
