@@ -329,7 +329,8 @@ class Nemesis:
         """Point a replica to a server that has been replaced, as a script with an outdated address does."""
         former = (member for member in self._cluster.members if member.runs and not member.data.channel)
         source = next((member for member in former if member is not self._primary), None)
-        replicas = [member for member in self._cluster.members if member.runs and member.channel.replicates]
+        running = (member for member in self._cluster.members if member.runs and member is not self._primary)
+        replicas = [member for member in running if member.channel.replicates]
         replica = replica if replica in replicas else next(iter(replicas), replica)
         if source is not None and replica in replicas and await self._remove_channel(replica):
             self._fleet.attach(replica, source)

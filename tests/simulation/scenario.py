@@ -334,9 +334,12 @@ def _rare_row(scenario: Scenario, chance: random.Random) -> Scenario:
             ),
         )
     )
-    after = replace(scenario.events[-1], pause_s=chance.uniform(0.1, 8))
-    layout = replace(scenario.layout, topology=topology)
-    return replace(scenario, layout=layout, events=(*events, after), has_stale_clients=True)
+    after = [replace(scenario.events[-1], pause_s=chance.uniform(0.1, 8))] if chance.random() < 0.7 else []
+    reopens = "--recover-read-only-primary" if chance.random() < 0.7 else ""
+    layout = replace(
+        scenario.layout, topology=topology, fleet_policy=f"{scenario.layout.fleet_policy} {reopens}".strip()
+    )
+    return replace(scenario, layout=layout, events=(*events, *after), has_stale_clients=True)
 
 
 def _promotion_by_hand(scenario: Scenario, chance: random.Random) -> Scenario:
