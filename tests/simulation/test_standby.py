@@ -48,7 +48,9 @@ def test_a_standby_follows_a_failover_and_replaces_its_own_primary() -> None:
     run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3 s3@dc3)", flavor=Flavor.MARIADB, standby_site="dc3")
 
 
-@pytest.mark.parametrize("step_count", range(8))
+# The last callbacks of a killed process still run in the simulator, and can no longer start their tasks.
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("step_count", [0, 3, 4, 6, 7, 8, 9, 10])
 def test_a_change_of_region_survives_the_loss_of_the_leader(step_count: int) -> None:
     async def script(fleet: Fleet) -> None:
         cluster, world = fleet.clusters[0], fleet.world
@@ -58,7 +60,7 @@ def test_a_change_of_region_survives_the_loss_of_the_leader(step_count: int) -> 
             assert leader.recovery is not None
             records = leader.recovery.app.node.state.records.values()
             own = [record.recovery for record in records if record.recovery.terms is not None]
-            return bool(own) and sum(step.state.ended for step in own[0].steps) >= (0, 3, 4, 6, 7, 8, 9, 10)[step_count]
+            return bool(own) and sum(step.state.ended for step in own[0].steps) >= step_count
 
         world.spawn(fleet.workstation.run("switchover shop --to dr"))
         async with asyncio.timeout(10):

@@ -191,3 +191,40 @@ def test_acknowledgement_of_a_recovery_ends_the_back_off_of_its_server() -> None
     group.apply(RegisterRecovery("r1", TOKEN, "c1", "a:3306", b"", 0))
     group.apply(AcknowledgeRecoveries("ada", "seen", cluster_id="c1"))
     assert group.machine.clusters.get("c1").members[:2] == (member("a", Role.LEFT), member("b", Role.LEFT, **waiting))
+
+
+def subclusters(group: Group) -> dict[str, str]:
+    return {server.server_uuid: server.subcluster for server in group.machine.clusters.get("c1").members}
+
+
+def test_a_member_keeps_its_subcluster_until_the_last_standby_has_left() -> None:
+    group = Group(member("p", Role.PRIMARY, subcluster="shop"), member("x", Role.REPLICA, subcluster="dr"))
+    group.publish("x", member("p", Role.REPLICA))
+    assert subclusters(group) == {"p": "shop", "x": "dr"}
+
+    group.update(forgotten=("p",))
+    assert subclusters(group) == {"x": ""}
+
+
+def test_a_restore_keeps_the_subclusters() -> None:
+    group = Group(member("p", Role.PRIMARY, subcluster="shop"), member("x", Role.REPLICA, subcluster="dr"))
+    group.machine = restored(group.machine, 2, 5_000)
+    assert subclusters(group) == {"p": "shop", "x": "dr"}
+
+
+def test_a_merged_cluster_leads_to_the_primary_that_it_follows() -> None:
+    group, notes = Group(), (member("p", Role.PRIMARY, subcluster="shop"), member("x", Role.LEFT, subcluster="dr"))
+    group.publish("x", cluster_id="c2")
+    former_entry = group.machine.find_primary("c2")
+    group.apply(RegisterRecovery("r1", TOKEN, "c2", "x:3306", b"", 0))
+    group.update(*notes, merged_cluster_id="c2")
+    assert (group.roles(), group.roles("c2")) == ({"p": "PRIMARY"}, {"x": "PRIMARY"})
+
+    group.apply(CloseRecovery("r1", TOKEN, b"", False))
+    group.update(*notes, merged_cluster_id="c2")
+    assert (group.roles(), group.roles("c2")) == ({"p": "PRIMARY", "x": "LEFT"}, {})
+    entry = group.machine.find_primary("c1")
+    assert entry is not None
+    assert former_entry is not None
+    assert group.machine.find_primary("c2") == group.machine.find_primary("dr") == entry
+    assert entry.log_index > former_entry.log_index

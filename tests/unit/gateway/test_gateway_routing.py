@@ -119,6 +119,20 @@ async def test_alias_stays_with_its_cluster_when_a_server_claims_it() -> None:
         assert (await found("shop"), await found("c1")) == (b"db2:3306\n", b"db2:3306\n")
 
 
+async def test_the_name_of_a_standby_leads_to_the_primary_that_it_follows() -> None:
+    async with gateway() as (port, directory, _):
+
+        async def primary_of_dr() -> bytes:
+            return (await fetch(port, "/primary/dr")).body
+
+        directory.publish("db1", 1, primary("db7", 1, "c2", "dr"))
+        await eventually(lambda: _is(primary_of_dr(), b"db7:3306\n"), within=10)
+        shop = primary("db1", 1)
+        shop.subclusters.add(name="dr", endpoints=["db7:3306"], standby=True)
+        directory.news.put_nowait(primary_pb2.WatchPrimariesResponse(changed=[shop], removed_cluster_ids=["c2"]))
+        await eventually(lambda: _is(primary_of_dr(), b"db1:3306\n"), within=10)
+
+
 async def test_primary_takes_no_writes_while_a_failover_replaces_it() -> None:
     journal = Journal()  # type: ignore[abstract]
     async with gateway(journal) as (port, directory, _):
