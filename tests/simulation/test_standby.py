@@ -48,6 +48,26 @@ def test_a_standby_follows_a_failover_and_replaces_its_own_primary() -> None:
     run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3 s3@dc3)", flavor=Flavor.MARIADB, standby_site="dc3")
 
 
+@pytest.mark.parametrize("flavor", Flavor)
+def test_no_replica_is_moved_below_a_member_with_errant_transactions(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, _, s1, s2 = fleet.clusters[0].members
+        s1.kill()
+        fleet.checker.on_fault()
+        assert await _has_sources(fleet, {"r1": "p", "s2": "p"})
+        s1.start()
+        s1.variables.assign("read_only", "OFF")
+        await fleet.application_in("dc3").write(s1.key)
+        s1.variables.assign("read_only", "ON")
+        fleet.checker.on_fault()
+        await asyncio.sleep(10)
+        assert s1.data.rows - p.data.rows
+        assert s2.data.rows <= p.data.rows
+        await fleet.workstation.insist(f"rebuild {s1.key}")
+
+    run(script, REGIONS, flavor=flavor, standby_site="dc3")
+
+
 # The last callbacks of a killed process still run in the simulator, and can no longer start their tasks.
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("step_count", [0, 3, 4, 6, 7, 8, 9, 10])

@@ -66,8 +66,9 @@ def tops_of(servers: Sequence[Instance]) -> list[Instance]:
 
 
 def _can_lead(server: Instance) -> bool:
-    """Return whether a replica passes on every transaction without a delay."""
-    return not (why_no_source(server) or configured_delay(server) or has_filters(server))
+    """Return whether a replica passes on every transaction without a delay, and none of its own."""
+    is_clean = server.read_only is True and not server.errant_gtid_set
+    return is_clean and not (why_no_source(server) or configured_delay(server) or has_filters(server))
 
 
 # The shape.
@@ -113,7 +114,8 @@ def _is_movable(members: Members, server: Server) -> bool:
         return False
     (channel,) = reading.channels
     is_running = channel.io_state is not ThreadState.OFF and channel.sql_state is ThreadState.ON
-    return is_running and channel.gtid_positioning and members.state.policy_of(server.key).mode is Mode.ACT
+    is_movable = is_running and channel.gtid_positioning and not reading.errant_gtid_set
+    return is_movable and members.state.policy_of(server.key).mode is Mode.ACT
 
 
 # The state.

@@ -12,7 +12,8 @@ from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import change_topology, plan_change
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run, execute
-from services.recovery.core.situation import Situation, sources_above
+from services.recovery.core.situation import Situation, instance_of, sources_above
+from services.shared.mysql.extra_transactions import extra_of, written_alone
 
 
 def move_for_standby(run: Run) -> Procedure[None]:
@@ -34,6 +35,11 @@ def plan_standby_move(situation: Situation) -> Plan:
     """Plan the move of the situation's server below its target."""
     if situation.target is None:
         return refused(situation, (), PlanRefusal.SUCCESSOR_NOT_INDICATED, f"name the new source of {situation.failed}")
+    source = instance_of(situation.snapshot, situation.target)
+    for above in (instance_of(situation.snapshot, key) for key in source.sources):
+        if errant := extra_of(source, above) or written_alone(source, [above]):
+            reason = f"the errant transactions of {source.key} would spread ({errant}): `primacy rebuild {source.key}`"
+            return refused(situation, (), PlanRefusal.QUARANTINED, reason)
     change = _change(situation)
     if change.refusal is not None:
         is_done = change.refusal is ChangeRefusal.NOTHING_TO_DO
