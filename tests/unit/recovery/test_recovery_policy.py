@@ -161,13 +161,14 @@ async def test_server_that_is_to_be_observed_is_not_even_frozen() -> None:
 async def test_downtime_of_the_cluster_is_a_blocker_until_it_ends() -> None:
     async with running(Node(dead_primary())) as node:
         now = utc_now()
-        node.apply_registry(downtime_item(Scope(CLUSTER), now - HOUR, now + timedelta(milliseconds=200), ADA))
+        node.apply_registry(downtime_item(Scope(CLUSTER), now - HOUR, now + HOUR, ADA))
         node.find()
         await quiet(node)
         (blocked,) = node.app.blocked("")
         assert blocked.blocker is BlockerKind.DOWNTIME
         closed = [(gate.name, gate.description) for gate in blocked_to_proto(blocked).gates if not gate.open]
         assert closed == [("downtime", blocked.reason)], "every gate is told with how it stands"
+        node.apply_registry(downtime_item(Scope(CLUSTER), now - HOUR, utc_now() + timedelta(milliseconds=200), ADA))
         await eventually(lambda: bool(node.consensus.records), within=5)
 
 
