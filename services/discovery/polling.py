@@ -117,6 +117,7 @@ class Poller:
         self._ready = ready
         self._started = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
+        self._is_stopping = False
         self._last_probe_ns = clock.boottime_ns()
 
     async def run(self, prober: Prober) -> None:
@@ -135,6 +136,7 @@ class Poller:
                 await self._probe_when_due()
             finally:
                 self._bursts.stop()
+                self._is_stopping = True
 
     async def _probe_when_due(self) -> None:
         while True:
@@ -328,7 +330,7 @@ class Poller:
 
     def probe_soon(self, keys: Iterable[InstanceKey]) -> None:
         """Probe instances now instead of at their due time; before `run`, all are due anyway."""
-        if self._tasks is not None:
+        if self._tasks is not None and not self._is_stopping:
             for key in sorted(keys):
                 self.probe(key, ProbeDepth.ROUTINE)
 

@@ -75,6 +75,9 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(4369, Violation.AVOIDABLE_LOSS, id="a restored channel skips what the primary has lost"),
         pytest.param(7204, Violation.USELESS_REMEDY, id="the applier of a restored channel waits for a replica"),
         pytest.param(7340, Violation.FALSE_HEALTHY, id="a restored channel from a read-only server makes a pair"),
+        pytest.param(
+            1100009, Violation.FALSE_HEALTHY, id="a restored MariaDB replica has skipped its own transactions"
+        ),
     ],
 )
 def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:

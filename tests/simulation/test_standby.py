@@ -69,7 +69,6 @@ def test_no_replica_is_moved_below_a_member_with_errant_transactions(flavor: Fla
 
 
 # The last callbacks of a killed process still run in the simulator, and can no longer start their tasks.
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("step_count", [0, 3, 4, 6, 7, 8, 9, 10])
 def test_a_change_of_region_survives_the_loss_of_the_leader(step_count: int) -> None:
     async def script(fleet: Fleet) -> None:

@@ -74,17 +74,24 @@ def lost_own(server: Instance, primary: Instance) -> str:
     has, upstream = _executed(server), _executed(primary)
     if isinstance(has, MysqlGtidSet) and isinstance(upstream, MysqlGtidSet):
         return str(upstream.only_uuids([server.server_uuid]) - has)
-    position = newest_by_server(server.executed_gtid_set) if server.mariadb_gtid_state else {}
-    logged = newest_by_server(server.mariadb_gtid_state.binlog_state) if server.mariadb_gtid_state else {}
-    reached = {  # Its position also counts those of its own that it has skipped.
-        domain: logged.get((domain, writer), last) if writer == server.server_id else last
-        for (domain, writer), last in position.items()
-    }
-    return ",".join(
-        f"{domain}-{writer}-{reached.get(domain, 0) + 1}-{last}"
-        for (domain, writer), last in _newest_known(primary).items()
-        if writer == server.server_id and server.mariadb_gtid_state and last > reached.get(domain, 0)
-    )
+    if server.mariadb_gtid_state is None:
+        return ""
+    position, known = newest_by_server(server.executed_gtid_set), _newest_known(primary)
+    logged = newest_by_server(server.mariadb_gtid_state.binlog_state) if server.log_replica_updates else {}
+    pieces = []
+    for (domain, writer), last in known.items():
+        if writer != server.server_id:
+            continue
+        reached = max((number for (other, _), number in position.items() if other == domain), default=0)
+        # Its position passes what it skips. Its log shows the gap if it began earlier, which that of a copy may not.
+        earlier = [
+            number for origin, number in logged.items() if origin[0] == domain and known.get(origin) == number < last
+        ]
+        if earlier or ((domain, writer) in position and (domain, writer) in logged):
+            reached = min(reached, max([logged.get((domain, writer), 0), *earlier]))
+        if last > reached:
+            pieces.append(f"{domain}-{writer}-{reached + 1}-{last}")
+    return ",".join(pieces)
 
 
 def written_as_replica(replica: Instance, primary: Instance) -> str:
@@ -157,17 +164,13 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
     if primary.mariadb_gtid_state is None or not promoted_state or primary.server_id == former.server_id:
         return False
     logged, before = newest_by_server(primary.mariadb_gtid_state.binlog_state), newest_by_server(promoted_state)
-    for (domain, writer), number in newest_by_server(server.executed_gtid_set).items():
-        inherited = before.get((domain, writer))
-        if (
-            writer == former.server_id
-            and inherited is not None
-            and inherited < min(number, logged.get((domain, writer), 0))
-        ):
-            promoted_at = max(last for (other, _), last in before.items() if other == domain)
-            if any(other == domain and by != writer and last > promoted_at for (other, by), last in logged.items()):
-                return True
-    return False
+    written = {origin for origin, last in logged.items() if last != before.get(origin)}
+    return any(
+        before[origin] < number <= logged[origin]
+        and any(domain == origin[0] and writer != origin[1] for domain, writer in written)
+        for origin, number in newest_by_server(server.executed_gtid_set).items()
+        if origin[1] == former.server_id and origin in before and origin in logged
+    )
 
 
 def _executed(instance: Instance) -> GtidSet | None:

@@ -339,8 +339,7 @@ def broken(view: ClusterView) -> Iterator[Seen]:
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
     """Yield a restored former primary: its threads run, but they discard the events with its own server ID."""
     primary = view.primary
-    # A MariaDB position passes over them, so only a GTID set keeps the gap.
-    if primary is None or primary.sources or replica.flavor is not Flavor.MYSQL or channel is not replica.channels[0]:
+    if primary is None or primary.sources or channel is not replica.channels[0]:
         return
     if replica.replicating and replica.server_uuid != primary.server_uuid and (own := lost_own(replica, primary)):
         remedy = view.after_upgrade(replica, f"`primacy rebuild {replica.key}` replaces its data")
