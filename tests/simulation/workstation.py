@@ -272,7 +272,7 @@ class Workstation:
 
     async def read(self, api: Api[Any], request: Any) -> Any:
         """Return the response to a request that changes nothing, or raise `AioRpcError`."""
-        return await self._process.spawn(self._call(api, request))
+        return await self._process.spawn(self.call(api, request))
 
     async def remedies(self) -> list[str]:
         """Return what `primacy findings` and `primacy status` advise now, the most severe first.
