@@ -11,6 +11,7 @@ from services.recovery.core.operations import (
     SetFilters,
     StopReplica,
 )
+from services.recovery.core.procedures.upstream import spent_channels
 from services.recovery.execute.accounts import PasswordMissing
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.steps import AnyWork, StepFailed
@@ -33,16 +34,19 @@ def remove_upstreams(work: AnyWork, state: Instance) -> Instance:
 
 
 def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
-    present = {channel.name: channel for channel in state.upstreams}
-    applying = {name for name, channel in present.items() if channel.sql_state is ThreadState.ON}
+    present, in_use = ({channel.name for channel in channels} for channels in (state.upstreams, state.channels))
+    applying = {channel.name for channel in state.upstreams if channel.sql_state is ThreadState.ON}
+    removable = {*present, *spent_channels(state)}
     for index, operation in enumerate(operations):
         remaining, password = operations[index:], None
         match operation:
             case ExpectPassword(password_name=name):
                 _password(work, name, remaining)
                 continue
-            case StopReplica() | ResetReplica() if operation.channel not in present:
+            case StopReplica() | ResetReplica() if operation.channel not in removable:
                 continue
+            case ResetReplica(channel=name):
+                present, in_use, applying = present - {name}, in_use - {name}, applying - {name}
             case StopReplica() if not work.session.dialect.mariadb:
                 end_waiting_appliers(work, operation.channel)
             case SetFilters() if operation.channel in applying:
@@ -50,7 +54,7 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
             case ConnectUpstream(config=config) if config.name in present:
                 continue
             case ConnectUpstream(config=config, password_name=name):
-                if any(channel.name == config.name for channel in state.channels):
+                if config.name in in_use:
                     raise StepFailed(f"its channel {config.name!r} is still in use within the cluster", remaining)
                 password = _password(work, name, remaining)
         try:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.cluster.members import Members, Server
+from services.recovery.core.model.member import Role
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.topology.channel import Upstream, UpstreamState
@@ -43,9 +44,14 @@ def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
 
 
 def upstream_calls(members: Members, primary: Server) -> Iterator[Action]:
-    """Yield a call for each member whose upstreams are not those of its role, the primary first."""
+    """Yield a call for each member whose upstreams are not those of its role, the primary first.
+
+    A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.
+    """
     upstreams = members.record.upstreams if members.record is not None else ()
     for server in (primary, *members.responding()) if upstreams else ():
+        if server.role is Role.DEPOSED:
+            continue
         if server.reading is not None and upstream_steps(server.reading, upstreams, is_primary=server is primary):
             reason = "its upstreams differ from the record"
             yield members.action(Row.DRIFT, RecoveryKind.UPSTREAM, server.key, reason, primary.key)

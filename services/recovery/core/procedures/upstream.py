@@ -20,6 +20,7 @@ from services.recovery.core.operations import (
     StartReplica,
     StopReplica,
 )
+from services.recovery.core.positions import applied_all
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.situation import Situation
@@ -75,6 +76,8 @@ def _operations(server: Instance, upstream: Upstream, *, is_primary: bool, start
     channel, name = channel_of(server, upstream), upstream.channel.name
     if is_primary and upstream.state is UpstreamState.ACCEPTED:
         if channel is None:
+            if name in spent_channels(server):
+                yield from (StopReplica(channel=name), ResetReplica(name))
             yield from _creation(upstream)
         if (channel is None or starts) and not upstream.stopped:
             yield StartReplica(channel=name)
@@ -82,6 +85,12 @@ def _operations(server: Instance, upstream: Upstream, *, is_primary: bool, start
         yield from (StopReplica(channel=name), ResetReplica(name))
     elif channel is not None and not is_primary and {channel.io_state, channel.sql_state} != {ThreadState.OFF}:
         yield StopReplica(channel=name)
+
+
+def spent_channels(primary: Instance) -> list[str]:
+    """Return the names of the channels that an interrupted promotion has left, and whose relay logs are applied."""
+    left_over = primary.channels if primary.channels_left_over else ()
+    return [channel.name for channel in left_over if applied_all(primary, channel.source)]
 
 
 def _creation(upstream: Upstream) -> Iterator[Operation]:
