@@ -17,7 +17,7 @@ from tests.simulation.scenario import draw
 pytestmark = pytest.mark.quick
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 4, 9, 40, 74, 1501, 3174, 1_000_000, 1_000_043, 1_002_016])
+@pytest.mark.parametrize("seed", [1, 2, 3, 4, 9, 40, 74, 1501, 3174, 1_000_043, 1_002_015, 1_002_016])
 def test_a_round_has_no_violation(seed: int) -> None:
     outcome = play(draw(seed))
 
