@@ -25,8 +25,8 @@ class Release:
             `test_falls_back_at_once`.
         keeps_relay_log: The relay log survives a restart, and a start of both threads. See `test_keeps_relay_log`.
         logs_filtered: It logs an empty transaction in place of one that a filter excludes. See `test_logs_filtered`.
-        syncs_channel: A change of its channel survives a power cut. The lab cannot cut the power of a disk; MariaDB
-            10.11 was measured on ext4 and XFS, shut down without a flush of their logs (`FS_IOC_SHUTDOWN`).
+        syncs_channel: A change of its channel survives a power cut. Not tested: the lab cannot cut the power of a disk.
+            MariaDB 10.11 was measured on ext4 and XFS, shut down without a flush of their logs (`FS_IOC_SHUTDOWN`).
         failed_set_counts: `read_only` counts as set by a statement even if that statement fails. See
             `test_failed_set_counts`.
         wait_point: The default of `rpl_semi_sync_source_wait_point`. See `test_wait_point`.

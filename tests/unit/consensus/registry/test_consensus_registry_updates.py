@@ -24,7 +24,7 @@ Fields = dict[str, Any]
 CLUSTER = "0b8e4d3a-0000-4000-8000-0000000000cc"
 KEYS: dict[str, Fields] = {
     "SetPolicy": {"fleet": True},
-    "SetClusterName": {"cluster_id": CLUSTER},
+    "SetClusterName": {"cluster": CLUSTER},
     "SetPromotionRule": {"instance": "db1:3306"},
     "SetSite": {"instance": "db1:3306"},
     "SetTag": {"instance": "db1:3306", "name": "rack"},
