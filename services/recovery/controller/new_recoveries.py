@@ -122,7 +122,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
             successor=action.target,
             successor_server_uuid=snapshot.uuid_of(action.target),
             loss=loss,
-            extra=errant if recovery.kind.attaches else None,
+            extra=errant,
         )
     return replace(recovery, expected_version=record.version if record is not None else None)
 

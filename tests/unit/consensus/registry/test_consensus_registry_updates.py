@@ -55,6 +55,8 @@ def values_in(item: object) -> Fields:
     assert isinstance(item, Item), item
     values = MessageToDict(item.value, preserving_proto_field_name=True)
     del values["written"], values["etag"]
+    if "cluster_id" in values:  # A request names its cluster, and the item has the ID.
+        values["cluster"] = values.pop("cluster_id")
     return values
 
 
