@@ -152,6 +152,7 @@ async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, fl
     promotion = step_on(known(world, server), StepKind.PROMOTE, [SetReadOnly(False)])
     dumping = ["LOCK TABLES app.writes READ /*!32311 LOCAL */"]  # As mysqldump sends it.
     sleeping = "SELECT 1 FROM information_schema.processlist WHERE STATE = 'User sleep'"
+    idle = "SELECT 1 FROM information_schema.processlist WHERE COMMAND = 'Sleep'"
     locks = (
         ["BEGIN", "SELECT * FROM app.writes LOCK IN SHARE MODE"],
         dumping,
@@ -168,6 +169,9 @@ async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, fl
                 with server.connect() as dump:
                     for statement in statements:
                         dump.query(statement)
+                    session_id = dump.thread_id()  # type: ignore[no-untyped-call]
+                    # The server answers before it marks the statement as ended; until then, its lock is a query's.
+                    await eventually(partial(server.query, f"{idle} AND ID = {session_id}"), within=10)
                     if statements is dumping:
                         dump._execute_command(COM_QUERY, "SELECT SLEEP(60) FROM app.writes")  # type: ignore[attr-defined]
                         await eventually(partial(server.query, sleeping), within=10)

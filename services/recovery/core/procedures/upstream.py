@@ -17,6 +17,7 @@ from services.recovery.core.operations import (
     Operation,
     ResetReplica,
     SetFilters,
+    SetSemiSync,
     StartReplica,
     StopReplica,
 )
@@ -44,6 +45,9 @@ def plan_upstreams(situation: Situation) -> Plan:
     primary = situation.target or situation.failed
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
     steps = upstream_steps(situation.primary, situation.policy.upstreams, is_primary=is_primary, starts=is_resumed)
+    if not is_primary and situation.primary.read_only and situation.primary.semi_sync.source_enabled:
+        # The applier of a former primary cannot stop while it waits for a replica.
+        steps = [replace(step, operations=(SetSemiSync(source=False), *step.operations)) for step in steps]
     return situation.plan(primary, steps, NO_PROMOTION)
 
 
