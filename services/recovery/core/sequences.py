@@ -61,11 +61,11 @@ def make_read_only(instance: Instance) -> Operations:
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
         applies = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not applies)
-        # The applier of an import may wait for replicas that have left, and `read_only` for it. An earlier attempt has
-        # then locked out the clients, so the end of the wait acknowledges nothing to them.
+        # An applier may wait for replicas that have left, and `read_only` for it. An earlier attempt has then
+        # locked out the clients, so the end of the wait acknowledges nothing to them.
         is_held_up = instance.tx_read_only and instance.read_only is False and instance.semi_sync.source_enabled
         end_of_wait = RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False)
-        release = end_of_wait if is_held_up and instance.upstreams else ()
+        release = end_of_wait if is_held_up and (applies or instance.upstreams) else ()
         return (*release, *refusal, *((KeepReadLock(),) if needs_lock else ()))
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()
