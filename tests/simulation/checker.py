@@ -345,7 +345,8 @@ class Checker:
         await asyncio.sleep(_FAILOVER_S)
         if self.last_fault_s < fault_s + 0.1:
             self.coverage.count("claims", "failover")
-            if cluster.published is failed:
+            is_back = failed is not None and failed.start_s > fault_s and self._is_writing(failed)
+            if cluster.published is failed and not is_back:
                 self.violate(Violation.NO_FAILOVER, f"{failed} was not replaced, although the cluster was healthy")
 
     # Conditions that must not last.

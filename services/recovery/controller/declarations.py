@@ -426,7 +426,12 @@ class Declarations:
             )
             entry = replace(record, endpoint=successor.key, server_uuid=successor.server_uuid)
             await self._app.publish_adopted(recovery, entry, update.notes)
-            record, update = self._state.primaries[record.cluster_id], replace(update, notes=())
+            rest = Declaration(declaration.effects, replace(update, notes=()))
+
+            async def finish() -> Outcome:  # A new attempt at the whole would no longer find the succession.
+                return await self._apply(self._state.primaries[entry.cluster_id], rest, dry_run=False)
+
+            return replace(await self._repeating(finish), declaration=declaration)
         if update != RecordUpdate():
             record = await self._store.update_cluster(self._token(), record, update)
             self._state.change_primaries([record], first=False)

@@ -291,7 +291,8 @@ def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
             rebuilds.append(members.action(Row.REBUILD, RecoveryKind.REBUILD, server.key, reason, primary.key))
         elif server.role in (Role.DIVERGED, Role.COPYING):
             rebuilds.append(members.wait(Row.REBUILD, server.key, *remedies.of_rebuild(server)))
-    yield from rebuilds
+    if not primary.has_restarted:  # Until row 12 has confirmed it, it may lack what a copy would delete.
+        yield from rebuilds
     for server in members.with_role(*REPLACED):
         if server.stranger is not None and not server.stranger.sources and members.was_primary(server):
             yield members.wait(Row.REBUILD, server.key, *remedies.of_stranger(server))
