@@ -250,19 +250,25 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
             return float(sum(line["value"] for line in figures if line.get("process") != "the scripted fleet"))
 
         (ages,) = _where(lines, instances=size, metric="age_of_readings_s")
+        (start,) = _where(lines, instances=size, metric="start_to_all_published_s")
+        (kill,) = _where(lines, instances=size, metric="kill_to_successor_s")
+        unfinished = f"{start['published']} of {start['clusters']} clusters after "
         return (
             f"{size:,}",
-            f"{total('start_to_all_published_s'):.0f} s",
+            f"{unfinished if start['published'] < start['clusters'] else ''}{start['value']:.0f} s",
             f"{total('cpu_percent_of_a_core'):.0f} %",
             f"{total('resident_mb'):,.0f} MB",
             f"{ages['p50']:.1f} s, {ages['p99']:.1f} s",
-            f"{total('kill_to_successor_s') * 1000:,.0f} ms",
+            f"no failover in {kill['value']:.0f} s"
+            if kill["successor"] == "none"
+            else f"{kill['value'] * 1000:,.0f} ms",
         )
 
     yield "## Large fleets"
     yield (
         "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. One cluster is"
-        " real, and its primary is killed once. `make bench NAME=fleet INSTANCES=3000` measures another size."
+        " real, and its primary is killed once. A cluster is protected only after its primary is published, and a"
+        " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures another size."
     )
     yield _table(
         ("servers", "start", "use of a core", "resident memory", "age of readings: median, p99", "write outage"),
