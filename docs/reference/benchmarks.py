@@ -252,6 +252,7 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
         (ages,) = _where(lines, instances=size, metric="age_of_readings_s")
         (start,) = _where(lines, instances=size, metric="start_to_all_published_s")
         (kill,) = _where(lines, instances=size, metric="kill_to_successor_s")
+        outage_s = kill["value"]
         unfinished = f"{start['published']} of {start['clusters']} clusters after "
         return (
             f"{size:,}",
@@ -259,9 +260,7 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
             f"{total('cpu_percent_of_a_core'):.0f} %",
             f"{total('resident_mb'):,.0f} MB",
             f"{ages['p50']:.1f} s, {ages['p99']:.1f} s",
-            f"no failover in {kill['value']:.0f} s"
-            if kill["successor"] == "none"
-            else f"{kill['value'] * 1000:,.0f} ms",
+            f"no failover in {outage_s:.0f} s" if kill["successor"] == "none" else f"{outage_s * 1000:,.0f} ms",
         )
 
     yield "## Large fleets"
