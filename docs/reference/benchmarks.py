@@ -267,7 +267,8 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
     yield (
         "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. One cluster is"
         " real, and its primary is killed once. A cluster is protected only after its primary is published, and a"
-        " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures another size."
+        " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures"
+        " another size."
     )
     yield _table(
         ("servers", "start", "use of a core", "resident memory", "age of readings: median, p99", "write outage"),
