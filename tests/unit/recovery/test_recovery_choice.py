@@ -66,7 +66,7 @@ def test_replica_that_leaves_out_what_others_have_is_not_promoted() -> None:
     assert (made.successor, made.interim) == (key("b"), None)
     assert "its replication filters exclude some changes" in entry(made, "a").reason
     assert planned(primary(), partial, replica("b", 100, settings=filtered("shop"))).successor == key("a")
-    assert planned(primary(), partial, replica("b", 100)).successor == key("a"), "nobody is known to have more"
+    assert planned(primary(), partial, replica("b", 100)).successor == key("a"), "no replica is known to have more"
     banned = replica("b", 100, settings=filtered(), promotion_rule=MUST_NOT)
     assert planned(primary(), partial, banned).successor == key("a"), "better than nobody"
 

@@ -158,12 +158,11 @@ def _lacking(target: Instance, holder: Instance, primary: Instance, cluster: Seq
 def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, cluster: Sequence[Instance]) -> GtidSet:
     """Compare by domain and writer: a server that writes on its own reaches the same sequence numbers."""
     state = target.mariadb_gtid_state
-    logged = f"{state.binlog_state},{state.replica_position}" if state else ""
-    has = newest_by_server(f"{logged},{target.executed_gtid_set}")
-    replicated_up_to = state.replica_position if state else ""
     if state and target.key == primary.key and target.sources:  # A restored channel may have skipped what it has lost.
-        replicated_up_to = applied_position(target)
-        has = newest_by_server(f"{state.binlog_state},{replicated_up_to}")
+        replicated_up_to, position = applied_position(target), ""
+    else:
+        replicated_up_to, position = state.replica_position if state else "", target.executed_gtid_set
+    has = newest_by_server(f"{state.binlog_state if state else ''},{replicated_up_to},{position}")
     # A server that was made from a backup knows only the newest writer of a domain. Its own writes prove nothing.
     copied = {origin: number for origin, number in has.items() if origin[1] != target.server_id}
     copied |= newest_by_server(replicated_up_to)
