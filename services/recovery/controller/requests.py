@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import timedelta
+from typing import Final
 
 from services.recovery.controller.current_readings import members_around, with_configuration
 from services.recovery.controller.new_recoveries import (
@@ -59,11 +61,18 @@ from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of
 from services.shared.registry.policy import Durability
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
+
+_RECONCILIATION_S: Final = 3.0
+"""Longest wait of a plan for the replicas that a reconciliation has disconnected."""
+_CONNECTING: Final = timedelta(seconds=1)
+"""An IO thread may still be connecting for this long after its start."""
+_READ_AGAIN_S: Final = 0.1
 
 
 class Requests:
@@ -338,18 +347,30 @@ class Requests:
 
     async def plan_durability(self, primary: InstanceKey, durability: Durability | None) -> Plan:
         """Plan the reconciliation of a cluster from new readings; None: for the durability of its policy."""
-        known = self._node.situation(self._instance(primary).key, automatic=True)
-        policy = replace(known.policy, durability=durability or known.policy.durability)
-        situation = replace(known, kind=RecoveryKind.RECONCILE, policy=policy)
-        if not known.primary.reading.has_failed:
-            situation = await with_configuration(situation, self._node.executor)
-        if obstacle := why_unattainable(situation):
-            return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
+        deadline_s = monotonic_s() + _RECONCILIATION_S
+        while True:
+            known = self._node.situation(self._instance(primary).key, automatic=True)
+            policy = replace(known.policy, durability=durability or known.policy.durability)
+            situation = replace(known, kind=RecoveryKind.RECONCILE, policy=policy)
+            if not known.primary.reading.has_failed:
+                situation = await with_configuration(situation, self._node.executor)
+            if not (obstacle := why_unattainable(situation)):
+                break
+            if monotonic_s() > deadline_s or not self._overlaps_reconciliation(known):
+                return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
+            await asyncio.sleep(_READ_AGAIN_S)
         planned = replace(self._dry_run(situation), warning="; ".join(failover_warnings(situation)))
         hold = self._policies.why_not_reconciled(known.primary)
         if hold and any(step.statements for step in planned.steps):
             return replace(planned, refusal=PlanRefusal.NOT_ENABLED, refusal_reason=hold)
         return planned
+
+    def _overlaps_reconciliation(self, known: Situation) -> bool:
+        """Return whether readings since a situation may show an IO thread that a reconciliation is restarting."""
+        return any(
+            recovery.kind.reconciles and (recovery.end_time is None or recovery.end_time > known.now - _CONNECTING)
+            for recovery in self._state.history_of(known.cluster_id)
+        )
 
     def _instance(self, endpoint: InstanceKey) -> Instance:
         instance = self._policies.topology().at(endpoint)

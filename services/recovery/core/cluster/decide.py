@@ -182,14 +182,15 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
 
 def _fences(members: Members, primary: Server) -> Iterator[Action]:
     """Rows 4 to 6: no member but the primary takes writes, unless an operator has promoted it."""
-    compared_with = primary.key if primary.reading is not None else None
+    responds = primary.reading is not None  # Otherwise an operator may have made a former primary the only writer.
+    compared_with = primary.key if responds else None
     for server in members.responding():
         if not server.takes_writes:
             continue
         if server.role in REPLACED:
             row = Row.DEPOSED if server.role is Role.DEPOSED else Row.FENCE_LIFTED
             reason = f"it takes writes, but has the role `{server.role.value}`"
-        elif server.has_started_writable or (primary.takes_writes and members.has_restarted_as_former_primary(server)):
+        elif server.has_started_writable or (responds and members.has_restarted_as_former_primary(server)):
             row, reason = Row.STARTED_WRITABLE, "it is a replica, and has started writable"
         elif server.is_read_only and members.was_primary(server):
             row, reason = Row.FENCE_LIFTED, "privileged clients still write to this former primary"
