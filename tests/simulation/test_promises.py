@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
-from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
+from services.ctl.client import RECOVERY
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import condition_of, health_of, is_promising, kill_as_announced
@@ -141,3 +142,19 @@ def test_failed_label_query_allows_no_promotion_in_another_site(labels_query: st
         assert str(cluster.published) == successor
 
     run(script, "p@dc1 -> r1@dc2 r2@dc1", "--prevent-cross-data-center", labels_query=labels_query)
+
+
+def test_strict_durability_is_not_refused_while_its_reconciliation_reconnects_the_replica() -> None:
+    async def script(fleet: Fleet) -> None:
+        primary = fleet.clusters[0].members[0]
+        request = recovery_pb2.PlanRequest(instance=str(primary.key), kind=recovery_pb2.RECOVERY_KIND_RECONCILE)
+        assert await fleet.workstation.run(f"policy set fleet {STRICT}")
+
+        calls = []
+        while not primary.variables.source_enabled:
+            calls.append(fleet.world.spawn(fleet.workstation.read(RECOVERY, request)))
+            await asyncio.sleep(0.01)
+
+        assert {response.plan.refusal_reason for response in await asyncio.gather(*calls)} == {""}
+
+    run(script, "p@dc1 -> r1@dc2", wan_delay_s=0.01)
