@@ -11,6 +11,7 @@ from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.situation import instance_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.key import InstanceKey
@@ -131,6 +132,14 @@ def _of_other_writer(members: Members, action: Action) -> str:
     return "decide which server is the primary, and make the others read-only"
 
 
+def _of_attachment(members: Members, action: Action) -> str:
+    situation, cure = members.state.situation(action.server), "remove the cause"
+    wanted = instance_of(situation.snapshot, action.target).version_numbers if action.target is not None else ()
+    if () < situation.primary.version_numbers < wanted and not situation.policy.lower_replica_version_allowed:
+        cure = f"upgrade {action.server} to version {'.'.join(map(str, wanted))}, that of the primary"
+    return f"{cure}; it then returns automatically"
+
+
 def _of_standby(members: Members, action: Action, plan: Plan) -> str:
     """Return the remedy for a failover for which only a standby is left; empty for any other refusal."""
     banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
@@ -163,7 +172,7 @@ def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
     if plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, "enable it in the policy (`primacy policy show`); or recover by hand")
     if action.kind is not None and action.kind.attaches:
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, "remove the cause; it then returns automatically")
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_attachment(members, action))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(members, action))
     remedy = f"repair or add a replica, or change the policy; `primacy plan {action.server}` shows each replica"
