@@ -124,9 +124,15 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         )
     if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
         return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
-    if any(server.errant_gtid_set for server in view.in_order()) and view.cluster.epoch:
+    if any(_may_have_more(server, first) for server in view.in_order()) and view.cluster.epoch:
         return f"{first.key} is read-only, and may lack transactions of other servers", _SEE_BLOCKERS
     return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
+
+
+def _may_have_more(server: Instance, primary: Instance) -> bool:
+    """Return whether a server has errant transactions, or is detached and cannot be compared with the primary."""
+    is_detached = server.key != primary.key and server.reading.last_check_valid and not server.sources
+    return bool(server.errant_gtid_set) or (is_detached and extra_of(server, primary) is None)
 
 
 def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:

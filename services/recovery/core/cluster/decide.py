@@ -118,7 +118,7 @@ def _note_role(members: Members, server: Server, primary: Server) -> None:
             members.note(Row.REJOIN, server, role=Role.REPLICA if follows else server.role, process=process)
             if server.role is Role.LEFT and server.member.failures and server.cannot_apply(primary):
                 members.note(Row.REJOIN, server, role=Role.DIVERGED)
-        case Role.CLAIMED if follows or not reading.takes_writes:
+        case Role.CLAIMED if follows or not (reading.takes_writes or _keeps_claim(server, primary)):
             members.note(Row.CLAIM_ENDED, server, role=Role.LEFT if reading.channels else Role.DEPOSED)
         case Role.FENCED | Role.DIVERGED | Role.COPYING if follows and not reading.takes_writes:
             members.note(Row.REJOIN, server, role=Role.REPLICA, process=server.process)
@@ -142,6 +142,16 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     # No node has read the member during the outage: that has only just ended, or the primary has no replica left.
     is_abandoned = members.are_read_since_restart(primary) and not members.receives_from(primary)
     return is_abandoned or members.has_just_started(primary)
+
+
+def _keeps_claim(claimed: Server, primary: Server) -> bool:
+    """Return whether a claimed member is read-only after a restart, and may have more than the restarted primary."""
+    is_detached = claimed.reading is not None and not claimed.reading.channels
+    is_closed = claimed.has_restarted and claimed.is_read_only and is_detached
+    if not (is_closed and primary.has_restarted):
+        return False
+    surplus = claimed.surplus(primary)
+    return surplus is None or bool(surplus)
 
 
 def _outlasts_claim(primary: Server, claimed: Server) -> bool:
@@ -228,6 +238,8 @@ def _claims(members: Members, primary: Server, claimed: list[Server]) -> Iterato
         )
     elif others or successor.is_silent:
         yield members.wait(Row.TWO_WRITERS, primary.key, *remedies.of_doubtful_claims(primary, claimed))
+    elif _keeps_claim(successor, primary):
+        yield members.wait(Row.TWO_WRITERS, primary.key, *remedies.of_restarted_claim(primary, successor))
     elif successor.reading is not None and members.takes_no_writes(primary):
         reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
         adoption = members.action(Row.ADOPT, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)

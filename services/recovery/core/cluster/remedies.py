@@ -78,6 +78,16 @@ def of_doubtful_claims(primary: Server, claimed: Sequence[Server]) -> tuple[str,
     return f"{first} may have been promoted, and does not respond", f"start it; or {without_it}"
 
 
+def of_restarted_claim(primary: Server, claimed: Server) -> tuple[str, str]:
+    return (
+        f"{claimed.key} was promoted and has restarted read-only, with {_amount(claimed.surplus(primary))}"
+        f" that {primary.key} lacks",
+        f"`primacy adopt {claimed.key} --accept-loss` gives up what only {primary.key} has, and"
+        f" `primacy read-only {claimed.key} off` opens it;"
+        f" or `primacy forget {claimed.key}` gives up what only that server has",
+    )
+
+
 def of_unconfirmed_failure(primary: Server, claimed: Server) -> tuple[str, str]:
     return (
         f"{claimed.key} was promoted by hand, but the failure of {primary.key} is not confirmed",
