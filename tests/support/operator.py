@@ -59,6 +59,12 @@ async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
     await suite.settled(fleet)
     await operator.run("name set {p} shop")
     await operator.await_roles("{p}", {server.name: "replica" for server in fleet} | {"p": "primary"})
+
+    async def has_distinct_start_times() -> bool:
+        """A process is identified by the second of its start, and MariaDB can restart within that second."""
+        return min([int(await server.status("Uptime")) for server in fleet]) >= 2
+
+    await eventually(has_distinct_start_times, within=10)
     return operator
 
 
