@@ -82,6 +82,9 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(20318, Violation.TWO_WRITERS, id="a former primary starts writable beside a claimed member"),
         pytest.param(2123, Violation.USELESS_REMEDY, id="a replica is too old to rejoin, and no remedy says so"),
         pytest.param(1112, Violation.SECOND_PROMOTION, id="a restart ends the claim of a server with its own writes"),
+        pytest.param(25929, Violation.COPY_DISCARDS_WRITES, id="a claimed member restarts before the primary does"),
+        pytest.param(3112, Violation.SILENT_LOSS, id="a power cut undoes a failover, which looks like a promotion"),
+        pytest.param(4502, Violation.FALSE_HEALTHY, id="a rebuilt MariaDB server lacks what a delayed replica needs"),
         pytest.param(7340, Violation.FALSE_HEALTHY, id="a restored channel from a read-only server makes a pair"),
         pytest.param(
             1100009, Violation.FALSE_HEALTHY, id="a restored MariaDB replica has skipped its own transactions"

@@ -7,6 +7,7 @@ others only if these are configured, and otherwise `AUTO`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -44,6 +45,7 @@ from services.shared.topology.value import altered
 _TRUE: Final = frozenset({"1", "on", "yes", "true"})
 _FALSE: Final = frozenset({"0", "off", "no", "false"})
 _STATES: Final = {state.value: state for state in GroupMemberState}
+_MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 _DAY: Final = timedelta(days=1)
 _ROLES: Final = {role.value: role for role in GroupMemberRole}
 
@@ -262,6 +264,7 @@ class ProbeRows:
         dump_threads: Rows of the dump threads, if a replica reports no host.
         dump_uuids: Rows of `SELECT_DUMP_UUIDS`, if the replicas have changed.
         binary_log: Rows of the binary log status.
+        oldest_events: Rows of `SELECT_OLDEST_EVENTS`.
         semi_sync: Rows of `SELECT_SEMI_SYNC_VARIABLES`.
         status: Rows of `SELECT_STATUS`.
         settings: Rows of `SELECT_SETTINGS`.
@@ -283,6 +286,7 @@ class ProbeRows:
     dump_threads: Rows | None = None
     dump_uuids: Rows | None = None
     binary_log: Rows | None = None
+    oldest_events: Rows | None = None
     semi_sync: Rows | None = None
     status: Rows | None = None
     settings: Rows | None = None
@@ -322,6 +326,8 @@ def observe(
         facts["mariadb_gtid_state"] = MariadbGtidState(replica, state)
     if rows.static is not None:
         facts |= _static(previous.key, rows.static)
+    if rows.oldest_events is not None and facts.get("log_replica_updates"):
+        facts["purged_gtid_set"] = _before_oldest_log(rows.oldest_events, facts["mariadb_gtid_state"])
     if rows.process is not None:
         facts["process"] = process_of(rows.process)
     if rows.binary_log is not None:
@@ -454,6 +460,27 @@ def _static(key: InstanceKey, row: Row) -> dict[str, Any]:
         "gtid_mode": str(row.get("gtid_mode") or ""),
         "purged_gtid_set": _gtids(row.get("purged")),
     }
+
+
+def _before_oldest_log(events: Rows, state: MariadbGtidState) -> str:
+    """Return the position of a MariaDB server before its oldest binary log, which stands for `gtid_purged`.
+
+    The head of that file lists what was purged. On a server that was made from a backup the list is empty, and only the
+    first transaction shows the gap. Without `gtid_strict_mode`, a replica that needs something from there gets no
+    error: it continues after the gap (seen on 10.11).
+    """
+    position: dict[str, str] = {}
+    for event in events:
+        gtids = _MARIADB_GTID.findall(str(event["Info"] or ""))
+        if event["Event_type"] == "Gtid_list":  # The last entry of a domain is its newest.
+            position |= {domain: f"{domain}-{writer}-{number}" for domain, writer, number in gtids}
+        elif event["Event_type"] == "Gtid" and gtids:
+            domain, writer, number = gtids[-1]  # The XID of an XA transaction comes first.
+            if int(number) > 1:
+                position.setdefault(domain, f"{domain}-{writer}-{int(number) - 1}")
+            break
+    has_logged_nothing = bool(events) and not (position or state.binlog_state)
+    return state.replica_position if has_logged_nothing else ",".join(position.values())
 
 
 def _binlog_position(rows: Rows) -> BinlogPosition | None:

@@ -29,6 +29,8 @@ MANDATORY: Final = frozenset({"dynamic", "replication", "static"})
 """Statements without which a server cannot be read."""
 
 SELECT_SEMI_SYNC_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_%'"
+SELECT_OLDEST_EVENTS: Final = "SHOW BINLOG EVENTS LIMIT 4"
+"""MariaDB: the three events at the head of the oldest binary log, and the GTID of its first transaction."""
 SELECT_STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'Threads_connected') OR Variable_name LIKE 'Rpl_semi_sync_%'"
 )
@@ -105,6 +107,7 @@ _MARIADB_GRANTS: Final = {
     "binary_log": "BINLOG MONITOR",
     "binlog_events": "BINLOG MONITOR",
     "binlog_head": "BINLOG MONITOR",
+    "oldest_events": "BINLOG MONITOR",
     "dump_threads": "PROCESS",
 }
 _PERFORMANCE_SCHEMA: Final = frozenset(
@@ -194,6 +197,7 @@ def _statements(
         "semi_sync": SELECT_SEMI_SYNC_VARIABLES if full or (routine and (semi_sync or is_source)) else "",
         "replicas": dialect.show_replicas if routine else "",
         "binary_log": dialect.show_binary_log_status if routine else "",
+        "oldest_events": SELECT_OLDEST_EVENTS if full and dialect.mariadb else "",
         "status": SELECT_STATUS if full or semi_sync else "",
         "dump_uuids": SELECT_DUMP_UUIDS if full and not dialect.mariadb else "",  # After the list of replicas.
     }

@@ -81,7 +81,7 @@ _COMPARED: Final = _ABOUT_REPLICAS | {"replication"}
 """Results that are expensive to parse and usually unchanged since the last probe."""
 _MAX_BYTES: Final = 1 << 20
 """Maximum size of the data that a server reports about itself, without GTID sets."""
-_NEED_DISK: Final = frozenset({"binary_log", "events", "settings", "replicas"})
+_NEED_DISK: Final = frozenset({"binary_log", "oldest_events", "events", "settings", "replicas"})
 """Statements that need the binary log or a temporary file, or whose result is incomplete without one that does."""
 _SERVER_SHUTDOWN: Final = 1053
 _MOST_HANGING: Final = 3

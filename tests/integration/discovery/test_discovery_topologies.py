@@ -271,3 +271,18 @@ async def test_errant_transaction_is_found(lab: Lab, start_discovery: StartDisco
             return replica.errant_gtid_set == errant
 
         await eventually(found, within=10)
+
+
+@pytest.mark.mariadb
+async def test_mariadb_made_from_a_backup_shows_what_its_log_lacks(lab: Lab, start_discovery: StartDiscovery) -> None:
+    fleet = await lab.deploy("p -> older newer", flavor=Flavor.MARIADB)
+    expected = {fleet["p"].endpoint: ""}
+    for number, copy in enumerate((fleet["older"], fleet["newer"])):
+        await fleet["p"].execute(f"INSERT INTO app.writes (id) VALUES ({number})")
+        await fleet.caught_up()
+        await copy.execute("STOP SLAVE", "RESET MASTER", "START SLAVE")
+        expected[copy.endpoint] = await copy.variable("gtid_slave_pos")
+
+    instances = await tree_known(await start_discovery(fleet, seeds=[fleet["p"].endpoint]), fleet)
+
+    assert {str(key): instance.purged_gtid_set for key, instance in instances.items()} == expected

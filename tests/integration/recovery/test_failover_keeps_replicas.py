@@ -105,6 +105,32 @@ async def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone(lab
         node_state.executor.stop()
 
 
+@pytest.mark.mariadb
+async def test_mariadb_replica_does_not_follow_a_fresh_copy_across_a_gap(lab: Lab) -> None:
+    """Without strict mode it would replicate without an error, and never get the first 20 rows."""
+    fleet = await lab.deploy("p -> copy r", flavor=Flavor.MARIADB, options=["--gtid-strict-mode=OFF"])
+    p, copy, r = fleet
+    await r.execute("STOP SLAVE SQL_THREAD")
+    for number in range(20):
+        await insert(p, number)
+    await eventually(lambda: has(copy, *range(20)), within=10)
+    await copy.execute("STOP SLAVE", "RESET MASTER", "START SLAVE")
+    unlogged = await copy.variable("gtid_slave_pos")
+    await insert(p, 20)
+    await eventually(lambda: has(copy, *range(21)), within=10)
+    node_state = await LabWorld.of(fleet)
+    try:
+        node_state.know(copy, purged_gtid_set=unlogged)
+        p.kill()
+
+        failed_over = await node_state.recover()
+
+        assert (failed_over.successor, failed_over.lost_replicas) == (key_of(copy), (key_of(r),)), told(failed_over)
+        assert not await is_replicating(r)
+    finally:
+        node_state.executor.stop()
+
+
 @pytest.mark.mysql
 async def test_former_primary_of_a_pair_rejoins_with_the_account_of_the_promoted_replica(lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1")

@@ -273,6 +273,7 @@ _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "filters": _filters,
     "replicas": _replicas,
     "binary_log": _binary_log,
+    "oldest_events": lambda server: log_head(server, server.data.files[0].name),
     "semi_sync": lambda server: _named(_semi_sync_variables(server, server.variables)),
     "status": _status,
     "settings": _settings,

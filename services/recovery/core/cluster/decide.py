@@ -25,6 +25,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.positions import has_own_transactions
 from services.recovery.core.situation import instance_of
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
@@ -134,6 +135,8 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     Row 9 clears the process of a member that writes beside the primary. That may be a branch from long ago, and a
     process that is not recorded may have started without its data, so such a member must be known to lack nothing.
     """
+    if primary.has_restarted and members.has_restarted_as_former_primary(promoted):
+        return False  # A power cut can undo the last promotion on both servers.
     if members.takes_no_writes(primary):
         lacking = primary.surplus(promoted)
         return promoted.is_recorded_process or (lacking is not None and not lacking)
@@ -145,13 +148,15 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
 
 
 def _keeps_claim(claimed: Server, primary: Server) -> bool:
-    """Return whether a claimed member is read-only after a restart, and may have more than the restarted primary."""
+    """Return whether a claimed member is read-only after a restart, and may have more than the failed primary."""
     is_detached = claimed.reading is not None and not claimed.reading.channels
     is_closed = claimed.has_restarted and claimed.is_read_only and is_detached
-    if not (is_closed and primary.has_restarted):
+    if not is_closed or claimed.reading is None:
         return False
+    if primary.reading is None:  # Its last reading lacks its last transactions, so a surplus would prove nothing.
+        return primary.instance is not None and has_own_transactions(claimed.reading, primary.instance)
     surplus = claimed.surplus(primary)
-    return surplus is None or bool(surplus)
+    return primary.has_restarted and (surplus is None or bool(surplus))
 
 
 def _outlasts_claim(primary: Server, claimed: Server) -> bool:

@@ -76,7 +76,7 @@ _MYSQL: Final = (
     " @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version, @@GLOBAL.gtid_mode AS gtid_mode"
 )
 _MARIADB: Final = (
-    "SELECT @@GLOBAL.gtid_current_pos AS executed, '' AS purged, @@GLOBAL.read_only AS read_only,"
+    "SELECT @@GLOBAL.gtid_current_pos AS executed, @@GLOBAL.read_only AS read_only,"
     " @@GLOBAL.gtid_slave_pos AS replica_position, @@GLOBAL.gtid_binlog_state AS binlog_state,"
     " NULL AS super_read_only, NULL AS server_uuid, @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version,"
     " '' AS gtid_mode"
@@ -142,7 +142,7 @@ def _read_server(session: SqlSession, known: Instance) -> Instance:
         version=str(row["version"]),
         gtid_mode=str(row["gtid_mode"]),
         executed_gtid_set="".join(str(row["executed"] or "").split()),
-        purged_gtid_set="".join(str(row["purged"] or "").split()),
+        purged_gtid_set="".join(str(row.get("purged", known.purged_gtid_set) or "").split()),
         read_only=read_only,
         super_read_only=super_read_only,
         tx_read_only=tx_read_only_of(row),
