@@ -467,7 +467,7 @@ def _before_oldest_log(events: Rows, state: MariadbGtidState) -> str:
 
     The head of that file lists what was purged. On a server that was made from a backup the list is empty, and only the
     first transaction shows the gap. Without `gtid_strict_mode`, a replica that needs something from there gets no
-    error: it continues after the gap (seen on 10.11).
+    error: it continues after the gap, as tried on MariaDB 10.11.
     """
     position: dict[str, str] = {}
     for event in events:

@@ -149,9 +149,7 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
 
 def _keeps_claim(claimed: Server, primary: Server) -> bool:
     """Return whether a claimed member is read-only after a restart, and may have more than the failed primary."""
-    is_detached = claimed.reading is not None and not claimed.reading.channels
-    is_closed = claimed.has_restarted and claimed.is_read_only and is_detached
-    if not is_closed or claimed.reading is None:
+    if claimed.reading is None or claimed.reading.channels or not (claimed.has_restarted and claimed.is_read_only):
         return False
     if primary.reading is None:  # Its last reading lacks its last transactions, so a surplus would prove nothing.
         return primary.instance is not None and has_own_transactions(claimed.reading, primary.instance)
