@@ -29,7 +29,7 @@ from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation
 from tests.simulation.cluster import Cluster, Write, has_waiting_write
 from tests.simulation.coverage import Coverage
-from tests.simulation.model.data import Data, Transaction
+from tests.simulation.model.data import Data, Transaction, is_report
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.model.world import World
@@ -162,7 +162,9 @@ class Checker:
             return
         is_automatic = recovery.started_by == AUTOMATIC
         if recovery.kind is RecoveryKind.REBUILD and operation == op.SetReadOnly(True, administrators=False):
-            self._end_claims_about(server)
+            self.end_claims_about(server)
+        if isinstance(operation, op.StartRescue):  # It is the candidate of another failover.
+            self.end_claims_about(server)
         if not self.is_allowed_to_act and is_automatic:
             self.violate(Violation.POLICY_IGNORED, f"a {recovery.kind.value} changes {server}")
         others = (other for other in self.clusters if other is not cluster and other.cluster_id == recovery.cluster_id)
@@ -172,14 +174,14 @@ class Checker:
         elif operation.enables_writes and server.variables.read_only:
             self._before_writes(cluster, server, recovery, is_automatic=is_automatic)
 
-    def _end_claims_about(self, replaced: Server) -> None:
-        """Stop judging its writes by the loss of its failover. A copy admits administrators, as the limits state."""
+    def end_claims_about(self, replaced: Server) -> None:
+        """Stop judging its writes by the loss of its failover. For the causes, see `docs/concepts/simulator.md`."""
         for promotion in self._promotions.values():
             promotion.replaced = None if promotion.replaced is replaced else promotion.replaced
 
     def _before_writes(self, cluster: Cluster, server: Server, recovery: Recovery, *, is_automatic: bool) -> None:
         self.observe()
-        self._end_claims_about(server)  # The guards below judge whether it may write again.
+        self.end_claims_about(server)  # The guards below judge whether it may write again.
         if (standby := cluster.standby_of(server)) and (is_automatic or recovery.requested_successor is None):
             self.violate(Violation.POLICY_IGNORED, f"{server} of the standby {standby} is promoted without a request")
         age_s = self.world.now_s - self.world.moment_of(recovery.start_time) if recovery.start_time else 0
@@ -189,8 +191,10 @@ class Checker:
             if self._duration_s(("writable", member)) > _NOTICE_S and not member.channel.replicates:
                 self.violate(Violation.SECOND_WRITER_ENABLED, f"{server} is made writable beside {member}")
             is_donor = server.has_filter or not member.has_filter  # A filter changes the transactions in a binary log.
-            is_unnamed = recovery.requested_successor is None
-            if is_unnamed and is_donor and (rows := cluster.lacking_on(server) & member.data.rows):
+            rows = cluster.lacking_on(server) & member.data.rows
+            if server.has_filter and cluster.lacking_on(member) & server.data.rows:
+                rows = {row for row in rows if not is_report(row)}  # Either choice loses rows.
+            if recovery.requested_successor is None and is_donor and rows:
                 is_detached = member.data.channel is None and member not in (cluster.published, cluster.rightful)
                 stated = _among(map(cluster.writes.__getitem__, rows), recovery.loss.gtid_set if recovery.loss else "")
                 if is_detached and not is_automatic and len(stated) == len(rows):
@@ -208,7 +212,7 @@ class Checker:
     def before_copy(self, server: Server, copy: Data) -> None:
         cluster = self.cluster_of(server)
         cluster.strays = [stray for stray in cluster.strays if stray is not server]
-        self._end_claims_about(server)
+        self.end_claims_about(server)
         only_here = (cluster.owed & server.data.rows) - copy.rows
         for member in cluster.members:
             only_here -= member.data.rows if member is not server else set()

@@ -462,6 +462,7 @@ class Nemesis:
             self._fleet.write_directly(replica)
             for member in members if moves_others else ():
                 if member is not replica and member.data.channel and await self._remove_channel(member):
+                    self._checker.end_claims_about(member)  # On MariaDB, the start of its applier lifts a fence.
                     self._fleet.attach(member, replica)
 
     async def _remove_channel(self, server: Server) -> bool:

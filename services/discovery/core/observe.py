@@ -327,7 +327,9 @@ def observe(
     if rows.static is not None:
         facts |= _static(previous.key, rows.static)
     if rows.oldest_events is not None and facts.get("log_replica_updates"):
-        facts["purged_gtid_set"] = _before_oldest_log(rows.oldest_events, facts["mariadb_gtid_state"])
+        purged = _before_oldest_log(rows.oldest_events, facts["mariadb_gtid_state"])
+        has_transaction = any(event["Event_type"] == "Gtid" for event in rows.oldest_events)
+        facts |= {"purged_gtid_set": purged, "has_complete_log": has_transaction and not purged}
     if rows.process is not None:
         facts["process"] = process_of(rows.process)
     if rows.binary_log is not None:
@@ -459,6 +461,7 @@ def _static(key: InstanceKey, row: Row) -> dict[str, Any]:
         "binlog_format": _short(row["binlog_format"]),
         "gtid_mode": str(row.get("gtid_mode") or ""),
         "purged_gtid_set": _gtids(row.get("purged")),
+        "has_complete_log": False,
     }
 
 

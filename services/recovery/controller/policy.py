@@ -104,6 +104,8 @@ class Policies:
         if (entry := self._node_state.primaries.get(cluster_id)) is not None and entry.planned_work.drained:
             drained = (self._node_state.snapshot.known_as(server.endpoint) for server in entry.planned_work.drained)
             policy = replace(policy, drained=frozenset(drained))
+        if entry is not None and (inherited := entry.inherited):
+            policy = replace(policy, inherited=inherited)
         if entry is not None and entry.subclusters:
             subclusters = subclusters_by_key(entry, self._node_state.snapshot)
             policy = replace(policy, subclusters=subclusters, active_subcluster=entry.active_subcluster)

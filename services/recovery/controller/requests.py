@@ -28,7 +28,6 @@ from services.recovery.controller.new_recoveries import (
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
-from services.recovery.core.cluster.record import resumes_out_of_order
 from services.recovery.core.cluster.standbys import successor_in
 from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
@@ -59,7 +58,7 @@ from services.recovery.core.procedures.changes.server_changes import transaction
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning
-from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of
+from services.recovery.core.situation import Situation, dead_between, descendants_below
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
@@ -265,12 +264,6 @@ class Requests:
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
             reason = f"another server has the address of the primary {listed.endpoint}: see `primacy blockers`"
             return refused(situation, (), PlanRefusal.VETO, reason)
-        primary = instance_of(snapshot, present) if present and situation.kind is RecoveryKind.REJOIN else None
-        if primary is not None and resumes_out_of_order(listed, snapshot, situation.primary, primary):
-            reason = (
-                f"{present} has logged transactions of a former primary after its own, and this server would skip some"
-            )
-            return refused(situation, (), PlanRefusal.VETO, f"{reason}: `primacy rebuild {situation.failed}`")
         errant = member.errant if member is not None else None
         return self._dry_run(replace(situation, snapshot=snapshot, target=present, extra=errant))
 
@@ -408,6 +401,7 @@ class Requests:
             entry.endpoint if entry is not None else None,
             policy=planning,
             former_primaries=self._state.former_primaries(instance.cluster_id),
+            claimed=tuple(member.endpoint for member in entry.members if member.role is Role.CLAIMED) if entry else (),
             member=self._state.member_at(instance.cluster_id, instance.key),
         )
         for group in affected(context):

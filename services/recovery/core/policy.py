@@ -27,6 +27,7 @@ class PlanningPolicy(Policy):
         reassigned: The servers that those recoveries have promoted or attached.
         waits_in_doubt: When a fence of those recoveries may have ended the wait of a server for acknowledgements.
         upstreams, partner: What operators have declared in the record of the cluster.
+        inherited: See `PublishedPrimary.inherited`.
         drained: The servers that are out of service.
         subclusters: The subcluster of each member; empty: the cluster has no standby.
         active_subcluster: The only one of which members may be promoted.
@@ -39,6 +40,7 @@ class PlanningPolicy(Policy):
     waits_in_doubt: Mapping[InstanceKey, datetime] = field(default_factory=dict)
     upstreams: tuple[Upstream, ...] = ()
     partner: str = ""
+    inherited: Mapping[InstanceKey, str] = field(default_factory=dict)
     drained: frozenset[InstanceKey] = frozenset()
     subclusters: Mapping[InstanceKey, str] = field(default_factory=dict)
     active_subcluster: str = ""

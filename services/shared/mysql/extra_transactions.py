@@ -70,6 +70,7 @@ def lost_own(server: Instance, primary: Instance) -> str:
     """Return the transactions that a server wrote and has lost, in a crash or by a restore, and that the primary has.
 
     A replica skips events with its own server ID, so it would replicate without an error and never get their rows.
+    MariaDB keeps only the last GTID of each writer, so its range may begin too early.
     """
     has, upstream = _executed(server), _executed(primary)
     if isinstance(has, MysqlGtidSet) and isinstance(upstream, MysqlGtidSet):
@@ -87,11 +88,19 @@ def lost_own(server: Instance, primary: Instance) -> str:
         earlier = [
             number for origin, number in logged.items() if origin[0] == domain and known.get(origin) == number < last
         ]
+        if server.log_replica_updates and (start := _log_start(server, domain)) is not None and start < last:
+            earlier.append(start)
         if earlier or ((domain, writer) in position and (domain, writer) in logged):
             reached = min(reached, max([logged.get((domain, writer), 0), *earlier]))
         if last > reached:
             pieces.append(f"{domain}-{writer}-{reached + 1}-{last}")
     return ",".join(pieces)
+
+
+def _log_start(server: Instance, domain: int) -> int | None:
+    """Return the last sequence number of a domain before the oldest binary log of a MariaDB server; None = unknown."""
+    purged = (number for (other, _), number in newest_by_server(server.purged_gtid_set).items() if other == domain)
+    return max(purged, default=0 if server.has_complete_log else None)
 
 
 def written_as_replica(replica: Instance, primary: Instance) -> str:
@@ -153,9 +162,9 @@ def newest_by_server(positions: str) -> dict[tuple[int, int], int]:
 def would_skip(server: Instance, primary: Instance, former: Instance, promoted_state: str) -> bool:
     """Return whether a MariaDB server would miss transactions if it resumed from a primary at its position.
 
-    A power cut can restore the channel of a promoted server, which then logs transactions of its predecessor after its
-    own. A replica resumes after its last GTID. If it has that one from the predecessor itself, it never receives what
-    lies before it in the primary's log.
+    A server logs transactions of its predecessor after its own if a client wrote to it before its promotion, or if a
+    power cut has restored its channel since. A replica resumes after its last GTID. If it has that one from the
+    predecessor itself, it never receives what lies before it in the primary's log.
 
     Args:
         former: A former primary.
@@ -164,6 +173,13 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
     if primary.mariadb_gtid_state is None or not promoted_state or primary.server_id == former.server_id:
         return False
     logged, before = newest_by_server(primary.mariadb_gtid_state.binlog_state), newest_by_server(promoted_state)
+    has = _newest_known(server) if server.key == former.key else {}
+    # A write takes the next number of its domain, so it precedes every transaction with the same or a higher one.
+    if any(
+        writer == primary.server_id and has.get((domain, writer), last) < last <= has.get((domain, former.server_id), 0)
+        for (domain, writer), last in before.items()
+    ):
+        return True
     written = {origin for origin, last in logged.items() if last != before.get(origin)}
     return any(
         before[origin] < number <= logged[origin]

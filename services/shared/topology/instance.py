@@ -161,6 +161,7 @@ class Instance(Value, frozen=True):
     process: int = 0
     upstreams: tuple[ReplicationChannel, ...] = ()
     """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
+    has_complete_log: bool = False
 
     @property
     def address(self) -> InstanceKey | None:

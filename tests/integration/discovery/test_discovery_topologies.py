@@ -9,6 +9,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
 
+from services.shared.mysql.extra_transactions import lost_own
 from services.shared.topology.convert import instance_from_proto, key_from_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -286,3 +287,23 @@ async def test_mariadb_made_from_a_backup_shows_what_its_log_lacks(lab: Lab, sta
     instances = await tree_known(await start_discovery(fleet, seeds=[fleet["p"].endpoint]), fleet)
 
     assert {str(key): instance.purged_gtid_set for key, instance in instances.items()} == expected
+    assert not any(instance.has_complete_log for instance in instances.values() if instance.purged_gtid_set)
+
+
+@pytest.mark.mariadb
+async def test_mariadb_log_shows_skipped_own_transactions(lab: Lab, start_discovery: StartDiscovery) -> None:
+    """A former primary that returns from an older snapshot receives its own writes, and discards them."""
+    fleet = await lab.deploy("p -> restored", flavor=Flavor.MARIADB)
+    p, restored = fleet
+    own_id = await restored.variable("server_id")
+    await restored.execute("STOP SLAVE", "RESET MASTER", "SET GLOBAL gtid_slave_pos = ''")
+    await p.execute("RESET MASTER", "INSERT INTO app.writes (id) VALUES (1)")
+    await p.execute(f"SET STATEMENT server_id = {own_id} FOR INSERT INTO app.writes (id) VALUES (2)")
+    await p.execute("INSERT INTO app.writes (id) VALUES (3)")
+    await restored.execute("START SLAVE")
+    await fleet.caught_up()
+
+    instances = await tree_known(await start_discovery(fleet, seeds=[p.endpoint]), fleet)
+
+    by_endpoint = {str(key): instance for key, instance in instances.items()}
+    assert lost_own(by_endpoint[restored.endpoint], by_endpoint[p.endpoint]) == f"0-{own_id}-1-2"

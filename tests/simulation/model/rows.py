@@ -53,6 +53,14 @@ def log_head(server: Server, file_name: str) -> Rows:
     return [{"Event_type": "Previous_gtids", "Info": str(Gtids(earlier))}]
 
 
+def _oldest_events(server: Server) -> Rows:
+    """Return the head of the oldest file of MariaDB, and the start of its first transaction if it has one."""
+    oldest, *newer = server.data.files
+    first = server.data.history[oldest.start : newer[0].start if newer else None][:1]
+    starts = ({"Event_type": "Gtid", "Info": f"BEGIN GTID {transaction.mariadb_gtid}"} for transaction in first)
+    return [*log_head(server, oldest.name), *starts]
+
+
 def log_events(server: Server, since: BinlogPosition) -> Rows:
     return [
         {
@@ -273,7 +281,7 @@ _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "filters": _filters,
     "replicas": _replicas,
     "binary_log": _binary_log,
-    "oldest_events": lambda server: log_head(server, server.data.files[0].name),
+    "oldest_events": _oldest_events,
     "semi_sync": lambda server: _named(_semi_sync_variables(server, server.variables)),
     "status": _status,
     "settings": _settings,

@@ -302,6 +302,7 @@ FULL = Instance(
     rewind=Rewind(datetime(2026, 1, 1, tzinfo=UTC), "0-1-5-7", reused=True),
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
+    has_complete_log=True,
     process=1_790_000_000,
     downtime=Downtime("me", "upgrade", NOW, is_drain=True),
     group=GroupState(

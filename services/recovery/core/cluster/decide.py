@@ -17,7 +17,6 @@ from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
 from services.recovery.core.cluster.directory import importing_writer, sole_writer
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.members import ClusterState, Members, Server
-from services.recovery.core.cluster.record import resumes_out_of_order
 from services.recovery.core.cluster.standbys import standby_calls
 from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.durability import awaited_servers
@@ -26,6 +25,7 @@ from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import has_own_transactions
+from services.recovery.core.procedures.rejoin import resumes_out_of_order
 from services.recovery.core.situation import instance_of
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
@@ -77,6 +77,7 @@ def _new_primary(members: Members) -> Instance | None:
 
 
 def _note_members(members: Members, primary: Server) -> None:
+    assert members.record is not None
     members.admit()
     for server in members.responding():
         _note_role(members, server, primary)
@@ -86,7 +87,7 @@ def _note_members(members: Members, primary: Server) -> None:
     for server in members.with_role(Role.DEPOSED, Role.FENCED, Role.LEFT, Role.REPLICA):
         if server.reading is None or primary.reading is None or (server.role is Role.REPLICA and server.replicates):
             continue
-        if resumes_out_of_order(members.record, members.state.snapshot, server.reading, primary.reading):
+        if resumes_out_of_order(server.reading, primary.reading, members.state.snapshot, members.record.inherited):
             members.note(Row.REJOIN, server, role=Role.DIVERGED)
     for server in members.with_role(Role.CLAIMED):
         if server.is_silent and _outlasts_claim(primary, server):

@@ -22,7 +22,7 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import common, executed, received, without
-from services.recovery.core.safety.no_avoidable_loss import abandoned
+from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
 from services.recovery.core.situation import Situation, sources_above
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, parse_gtid_set
@@ -365,7 +365,12 @@ class Members:
 
     def heirs(self, primary: Server) -> list[Server]:
         """Return the members that only an operator can promote, if no replica responds that a failover could use."""
-        responding = self.responding()
+        situation = self.state.situation(primary.key)
+        responding = [
+            server
+            for server in self.responding()
+            if not (server.reading and unfiltered_original(situation, server.reading))
+        ]
         # A requested failover can also use the replicas of a dead replica.
         sources = {primary.key, *(server.key for server in self.with_role(Role.REPLICA) if server.is_silent)}
         if any(server.reading is not None and not sources.isdisjoint(server.reading.sources) for server in responding):

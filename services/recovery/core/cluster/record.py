@@ -20,7 +20,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import may_have_ended_wait
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up, would_skip
+from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -59,17 +59,6 @@ def member_at(record: PublishedPrimary | None, snapshot: TopologySnapshot, endpo
     if at_address is not None and at_address.role is Role.PRIMARY:
         return at_address
     return record.member(snapshot.uuid_of(endpoint)) or at_address
-
-
-def resumes_out_of_order(
-    record: PublishedPrimary | None, snapshot: TopologySnapshot, server: Instance, primary: Instance
-) -> bool:
-    """Return whether a server needs a copy, because it would skip transactions of the primary; see `would_skip`."""
-    return any(
-        would_skip(server, primary, former, member.position)
-        for member in (record.members if record is not None else ())
-        if member.role is not Role.PRIMARY and (former := snapshot.at(member.endpoint)) is not None
-    )
 
 
 def _member(record: PublishedPrimary | None, server: Instance) -> Member:

@@ -58,7 +58,7 @@ def of_missing_replica(primary: Server, heirs: Sequence[Server]) -> tuple[str, s
     heir = _most_complete(heirs)[0]
     reset = f"`primacy replication reset {heir.key}`, then " if heir.reading and heir.reading.sources else ""
     return (
-        f"{primary.key} has failed, and none of its replicas responds",
+        f"{primary.key} has failed, and no replica with all its data responds",
         f"start it with its data at this address, or one of its replicas; if they are permanently gone: {reset}"
         f"`primacy adopt {heir.key} --accept-loss` gives up what {heir.key} lacks, and"
         f" `primacy read-only {heir.key} off` opens it",

@@ -14,6 +14,7 @@ The runner and the dry run use the same machine. These rules hold for every proc
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -338,7 +339,8 @@ class RecoveryMachine:
     def to_read(self, step: Step, *, everything: bool = False) -> list[Instance]:
         """Return the servers that must be read before the guards are applied to a step.
 
-        A server that did not respond is read again only after discovery has reached it.
+        A silent server is read again only after discovery has reached it, since the attempt would take a timeout. One
+        whose port refused the last probe is read once: it may have started since, and another refusal is immediate.
 
         Args:
             everything: Also those with a recent reading, to confirm an objection.
@@ -358,9 +360,12 @@ class RecoveryMachine:
             read_time, discovered = run.read_times.get(member.key), instance_of(run.snapshot, member.key).reading
             if not member.reading.has_failed:
                 is_due = everything or read_time is None or run.now - read_time > _FRESH
+            elif read_time is None:
+                is_old = run.now - (discovered.last_checked_time or run.now) > _FRESH
+                is_due = is_old and discovered.error_number == errno.ECONNREFUSED
             else:
                 seen_time = discovered.last_seen_time
-                is_due = discovered.last_check_valid and bool(seen_time and read_time and seen_time > read_time)
+                is_due = discovered.last_check_valid and bool(seen_time and seen_time > read_time)
             if is_due:
                 due_servers.append(member)
         return due_servers

@@ -193,6 +193,12 @@ class PublishedPrimary:
         return self.pause is not None and self.pause.is_active(now)
 
     @property
+    def inherited(self) -> dict[InstanceKey, str]:
+        """For each replaced MariaDB primary, `gtid_binlog_state` of its successor at the promotion."""
+        replaced = (member for member in self.members if member.server_uuid != self.server_uuid and member.position)
+        return {member.endpoint: member.position for member in replaced}
+
+    @property
     def former_uuids(self) -> set[str]:
         """The server UUIDs of the other servers that were the primary before."""
         return {former.server_uuid for former in self.former} - {"", self.server_uuid}

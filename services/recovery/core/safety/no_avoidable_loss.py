@@ -32,9 +32,10 @@ from services.recovery.core.positions import (
     unapplied,
     without,
 )
+from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation, instance_of, read_from
-from services.shared.mysql.extra_transactions import applied_position, newest_by_server
+from services.shared.mysql.extra_transactions import applied_position, extra_of, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -55,7 +56,22 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
             transactions = missing(transactions, type(transactions).parse(allowed.gtid_set if allowed else ""))
         if lacking := transactions or donation(situation, target, holder):
             return f"{holder} has {lacking}, which {target.key} lacks"
+    if allowed is not None and situation.automatic and (original := unfiltered_original(situation, target)) is not None:
+        return f"{original} has the changes that the replication filters of {target.key} have excluded"
     return ""
+
+
+def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
+    """Return a replaced primary that has all transactions of a replica with filters, and so has more of their rows.
+
+    No comparison of GTIDs shows this loss, and no donor can repair it.
+    """
+    for key in sorted(situation.former_primaries or ()) if has_filters(replica) else ():
+        former = instance_of(situation.snapshot, key)
+        is_usable = former.reading.last_check_valid and key != situation.failed and not former.channels
+        if is_usable and (extra := extra_of(replica, former)) is not None and not extra:
+            return key
+    return None
 
 
 def donation(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:

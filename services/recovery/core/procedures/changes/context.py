@@ -108,6 +108,7 @@ class ChangeContext:
         snapshot: The topology, with new readings of the relevant servers.
         primary: The primary of the cluster, from the directory; None = not known.
         former_primaries: As in `Situation`.
+        claimed: The members with the role `claimed`.
         member: The member that the record of the cluster has at the address of the instance.
         gtid_readiness: That of each MySQL member, if the change needs it and it could be read.
     """
@@ -118,6 +119,7 @@ class ChangeContext:
     details: ServerDetails = field(default_factory=ServerDetails)
     policy: PlanningPolicy = DEFAULT_POLICY
     former_primaries: frozenset[InstanceKey] | None = frozenset()
+    claimed: tuple[InstanceKey, ...] = ()
     member: Member | None = None
     gtid_readiness: Mapping[InstanceKey, GtidReadiness | None] = field(default_factory=dict)
 

@@ -219,6 +219,12 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     situation = _situation(context, instance)
     if objection := why_second_writer(possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, objection)
+    if context.claimed:
+        raise Refused(
+            ChangeRefusal.SECOND_WRITER,
+            f"{context.claimed[0]} was promoted in place of {instance.key}, and may have newer writes:"
+            " `primacy blockers` shows how to keep either",
+        )
     if objection := why_abandons(situation, instance):
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
