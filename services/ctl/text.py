@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -74,6 +74,8 @@ def indent(lines: Sequence[Line], by: int = 2) -> list[Line]:
 
 
 COLUMNS: Final = 80
+ROWS: Final = 23
+"""A terminal has 24, and the prompt takes one."""
 _WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
 """A command between backticks counts as one word, so that it can be copied from one line."""
 
@@ -99,6 +101,31 @@ def _wrapped(content: Line, hang: int) -> Iterator[Line]:
             start = word.start()
         end = word.end()
     yield part(start, end)
+
+
+def section(title: str, body: Sequence[Line]) -> list[Line]:
+    """Return a block with a title; nothing if it is empty."""
+    return [line(strong(title)), *indent(body)] if body else []
+
+
+def one_screen(head: Sequence[Line], lists: Mapping[str, Sequence[Line]], foot: Sequence[Line]) -> list[Line]:
+    """Return wrapped lines, with the longest lists cut short until all fits `ROWS`.
+
+    The head, the foot and the first entry of each list are never cut.
+    """
+    kept = {title: min(len(entries), ROWS) for title, entries in lists.items()}
+
+    def block(title: str) -> list[Line]:
+        omitted = len(lists[title]) - kept[title]
+        more = [line(dim(f"and {omitted} more"))] if omitted else []
+        return wrapped(section(title, [*lists[title][: kept[title]], *more]), hang=3)
+
+    while True:
+        lines = [*wrapped(head), *(content for title in lists for content in block(title)), *wrapped(foot)]
+        reducible = [title for title, count in kept.items() if count > 1]
+        if len(lines) <= ROWS or not reducible:
+            return lines
+        kept[max(reducible, key=lambda title: len(block(title)))] -= 1
 
 
 def columns(rows: Sequence[Sequence[Cell]], gap: int = 2) -> list[Line]:

@@ -9,16 +9,21 @@ from itertools import pairwise
 
 import pytest
 from primacy.analysis.v1 import analysis_pb2
+from primacy.consensus.v1.registry_pb2 import Policy
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2, topology_pb2
 
-from services.ctl.client import ANALYSIS, DISCOVERY, RECOVERY
+from services.ctl.client import ANALYSIS, DISCOVERY, RECOVERY, TOPOLOGY
+from services.ctl.commands.registry.durability import durability_lines
 from services.ctl.text import COLUMNS, Line, plain
 from services.ctl.views.findings import blockers_lines, conclusion_lines, findings_lines
-from services.ctl.views.recoveries import recoveries_lines
+from services.ctl.views.plan import change_plan_lines, plan_lines, run_plan_line
+from services.ctl.views.recoveries import recoveries_lines, summary_lines
 from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
+from services.shared.registry.policy import Durability
 from services.shared.topology.convert import snapshot_from_proto
+from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.promises import health_of
@@ -149,6 +154,34 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         assert cluster.published is not cluster.members[0]
 
     run(script, THREE, semi_sync=SemiSync.NO_TIMEOUT)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        read, primary, replica = fleet.workstation.read, "p.dc1:3306", "r1.dc2:3306"
+        switchover = recovery_pb2.StartSwitchoverRequest(cluster=primary, successor=replica, validate_only=True)
+        for request in (recovery_pb2.PlanRequest(instance=primary), switchover):
+            plan = (await read(RECOVERY, request)).plan
+            screen = on_one_screen(fleet, plan_lines(plan, how_to_run=[run_plan_line(1, plan.successor)]))
+            assert re.search(rf"{plan.successor} chosen .* and \d+ more steps .* loss .* --full", screen)
+
+        move = topology_pb2.TakeSiblingsRequest(instance=replica, validate_only=True)
+        screen = on_one_screen(fleet, change_plan_lines((await read(TOPOLOGY, move)).change))
+        assert f"and 7 others: replicate from {replica}" in screen
+
+        reconcile = recovery_pb2.PlanRequest(
+            instance=primary, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=Policy.DURABILITY_STRICT
+        )
+        screen = on_one_screen(fleet, durability_lines(Durability.STRICT, (await read(RECOVERY, reconcile)).plan))
+        assert re.search(r"acknowledge commits .* price of strict", screen)
+
+        await fail(fleet, fleet.clusters[0].members[0], 10)
+        listing = recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL)
+        (failover,) = (await read(RECOVERY, listing)).recoveries
+        assert re.match(r"failover .*: succeeded .* loss .* chosen ", on_one_screen(fleet, summary_lines(failover)))
+
+    run(script, "p@dc1 -> " + " ".join(f"r{number}@dc2" for number in range(1, 10)), flavor=flavor)
 
 
 def test_policy_is_set_for_a_cluster_by_its_name() -> None:

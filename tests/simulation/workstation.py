@@ -179,7 +179,7 @@ class Workstation:
         """Run `primacy LINE`, without waiting for a recovery that it starts; return whether it was accepted."""
         call = call_of(line)
         assert call is not None, line
-        match request := call[1]:  # The API takes the scope of a policy by its id, which `primacy` looks up.
+        match request := call[1]:  # `primacy` looks up the id of the scope of a policy.
             case registry_pb2.SetClusterNameRequest():
                 self._named[request.alias] = request.cluster
             case registry_pb2.SetPolicyRequest() if request.policy.cluster_id in self._named:

@@ -21,6 +21,7 @@ from primacy.recovery.v1 import topology_pb2 as pb
 
 from services.ctl.arguments import (
     ExpectEpochOption,
+    FullPlanOption,
     OnlyClusterArgument,
     PlanOption,
     ReasonOption,
@@ -36,7 +37,7 @@ from services.ctl.commands.findings import list_findings
 from services.ctl.commands.recoveries import Progress, follow
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
-from services.ctl.views.plan import change_lines, errant_lines, run_plan_line
+from services.ctl.views.plan import change_lines, change_plan_lines, errant_lines, run_plan_line
 
 
 class Switch(enum.StrEnum):
@@ -72,6 +73,7 @@ class Change(OptionGroup):
 
     instance: str
     plan: bool
+    full: bool
     reason: str
     epoch: int | None
     request_id: str
@@ -81,12 +83,13 @@ class Change(OptionGroup):
         cls,
         instance: InstanceArgument,
         plan: PlanOption = False,
+        full: FullPlanOption = False,
         reason: ReasonOption = "",
         expect_epoch: ExpectEpochOption = None,
         request_id: RequestIdOption = "",
     ) -> Change:
         """Parse the options; raise `CtlError` if the server or the request id is invalid."""
-        return cls(parse_endpoint(instance), plan, reason, expect_epoch, parse_request_id(request_id))
+        return cls(parse_endpoint(instance), plan, full, reason, expect_epoch, parse_request_id(request_id))
 
     async def run(self, session: CommandSession, request: Any, result: str) -> Exit:
         """Request a change or its plan, show it, and return the exit code.
@@ -99,7 +102,7 @@ class Change(OptionGroup):
         request.MergeFrom(type(request)(request_id=self.request_id, validate_only=self.plan, **common))
         call: Call[Any] = TOPOLOGY.call(attrgetter(request.DESCRIPTOR.name.removesuffix("Request")), request)
         if self.plan:
-            return await _show_plan(session, request, call, self.instance, self.epoch)
+            return await _show_plan(session, request, call, self.instance, self.epoch, full=self.full)
         request.expected_epoch = await expected_epoch(session.suite, self.instance, self.epoch)
         progress = asyncio.create_task(self._show_progress(session))
         try:
@@ -125,7 +128,9 @@ class Change(OptionGroup):
                 progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING)
 
 
-async def _show_plan(session: CommandSession, request: Any, call: Call[Any], cluster: str, epoch: int | None) -> Exit:
+async def _show_plan(
+    session: CommandSession, request: Any, call: Call[Any], cluster: str, epoch: int | None, *, full: bool
+) -> Exit:
     if epoch is None:
         lookup = RECOVERY.call(lambda stub: stub.GetEpoch, recovery_pb2.GetEpochRequest(cluster=cluster))
         with contextlib.suppress(CtlError):  # The plan is of use without it, for example without a leader.
@@ -134,7 +139,7 @@ async def _show_plan(session: CommandSession, request: Any, call: Call[Any], clu
         request.expected_epoch = epoch
     planned: recovery_pb2.TopologyChange = (await session.suite.first(call)).change
     how_to_run = [] if planned.refusal or epoch is None else [run_plan_line(epoch)]
-    session.show(lambda: [*change_lines(planned), *how_to_run], planned)
+    session.show(lambda: change_plan_lines(planned, how_to_run, full=full), planned)
     return Exit.REFUSED if planned.refusal else Exit.OK
 
 
@@ -415,6 +420,7 @@ async def enable(
         str, typer.Option(metavar="DURATION", help="Longest time that a step waits for a replica.")
     ] = "1m",
     plan: PlanOption = False,
+    full: FullPlanOption = False,
     reason: ReasonOption = "",
     expect_epoch: ExpectEpochOption = None,
     request_id: RequestIdOption = "",
@@ -438,7 +444,7 @@ async def enable(
     )
     call: Call[Any] = TOPOLOGY.call(lambda stub: stub.EnableClusterGtid, request)
     if plan:
-        return await _show_plan(session, request, call, cluster, expect_epoch)
+        return await _show_plan(session, request, call, cluster, expect_epoch, full=full)
     request.expected_epoch = await expected_epoch(session.suite, cluster, expect_epoch)
     progress, recovery_id = Progress(session), request.request_id
     with continues(f"the change continues if it has started; `primacy cancel {recovery_id}` stops it"):

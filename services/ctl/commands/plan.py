@@ -13,7 +13,7 @@ from google.protobuf import json_format
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.arguments import parse_endpoint, parse_instance
+from services.ctl.arguments import FullPlanOption, parse_endpoint, parse_instance
 from services.ctl.client import ANALYSIS, RECOVERY, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
@@ -52,10 +52,11 @@ async def plan(
             metavar="FILE", help="Plan for the topology in a file, without contacting a node; - for standard input."
         ),
     ] = "",
+    full: FullPlanOption = False,
 ) -> Exit:
     """Show what a recovery would do, without doing it.
 
-    Shows the candidates with the reason why each is chosen or refused, the statements for each server, and the possible
+    Shows the candidates with the reason why each is chosen or refused, the steps on each server, and the possible
     loss. The file for --snapshot is written by `primacy topology --output json`; it may also have a `policy` for the
     choice (such as {"prevent_cross_region": true}): see PlanningPolicy in recovery.proto. Hooks, stores, and policies
     that forbid changes of an instance are only known to running nodes. A switchover without --to selects the best
@@ -67,7 +68,7 @@ async def plan(
     if kind and kind not in KINDS:
         raise CtlError(f"unknown kind {kind!r}; use one of {', '.join(KINDS)}", Exit.USAGE)
     if snapshot:
-        _plan_offline(snapshot, named, kind, successor, session.output)
+        _plan_offline(snapshot, named, kind, successor, session.output, full=full)
         return Exit.OK
     request = recovery_pb2.PlanRequest(
         instance=parse_endpoint(named),
@@ -76,7 +77,7 @@ async def plan(
     )
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
     recovery_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
-    session.show(lambda: plan_lines(recovery_plan, held_back), recovery_plan)
+    session.show(lambda: plan_lines(recovery_plan, held_back, full=full), recovery_plan)
     return Exit.OK if recovery_plan.successor and not recovery_plan.refusal else Exit.REFUSED
 
 
@@ -91,7 +92,7 @@ async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
         return ""
 
 
-def _plan_offline(snapshot: str, failed: str, kind: str, successor: str, output: OutputFormat) -> None:
+def _plan_offline(snapshot: str, failed: str, kind: str, successor: str, output: OutputFormat, *, full: bool) -> None:
     arguments = ["--failed", str(parse_instance(failed)), "--any-target"]
     arguments += ["--kind", kind] if kind else []
     arguments += ["--target", str(parse_instance(successor))] if successor else []
@@ -99,7 +100,7 @@ def _plan_offline(snapshot: str, failed: str, kind: str, successor: str, output:
     if done.stdout and output is OutputFormat.JSON:
         sys.stdout.write(done.stdout)
     elif done.stdout:
-        Renderer().print(plan_lines(json_format.Parse(done.stdout, recovery_pb2.Plan())))
+        Renderer().print(plan_lines(json_format.Parse(done.stdout, recovery_pb2.Plan()), full=full))
     end_as(done, _EXITS)
 
 

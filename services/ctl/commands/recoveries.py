@@ -30,7 +30,7 @@ from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import Line, bad, good, line, strong, warn
 from services.ctl.views.plan import progress_line
-from services.ctl.views.recoveries import recoveries_lines, recovery_lines, result_lines
+from services.ctl.views.recoveries import recoveries_lines, recovery_lines, result_lines, summary_lines
 from services.shared.runtime.clock import utc_now
 
 
@@ -138,8 +138,9 @@ async def recoveries(
     session: CommandSession,
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="ID", help="Recovery to show step by step: its id, or the first characters of it."),
+        typer.Argument(metavar="ID", help="Recovery to show: its id, or the first characters of it."),
     ] = None,
+    full: Annotated[bool, typer.Option("--full", help="With an id: show the policy, each gate and each step.")] = False,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Continue and show every change.")] = False,
     cluster: Annotated[
         str, typer.Option(metavar="CLUSTER", help="Only this cluster: its id, alias or any member.")
@@ -161,7 +162,7 @@ async def recoveries(
         int | None, typer.Option(min=1, max=_MOST, help="Maximum number of recoveries; default: 10, in JSON 100.")
     ] = None,
 ) -> Exit:
-    """List recoveries, or show one step by step.
+    """List recoveries, or show one.
 
     Newest first. The group keeps the last 1000 that have ended, including failed ones. With an id and --watch, the
     command ends with the recovery: exit code 0 if it succeeded, 5 if there were losses, 1 if it failed. Recoveries that
@@ -180,7 +181,7 @@ async def recoveries(
     if since:
         request.since_time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(since)))
     if recovery_id:
-        return await _show_one(session, await _whole_id(session.suite, recovery_id), watch=watch)
+        return await _show_one(session, await _whole_id(session.suite, recovery_id), watch=watch, full=full)
     if not watch:
         records = await list_recoveries(session.suite, request)
         more = [line("--limit shows older ones")] if len(records) == request.page_size else []
@@ -210,22 +211,23 @@ async def _whole_id(suite: Suite, start: str) -> str:
     return matches[0]
 
 
-async def _show_one(session: CommandSession, recovery_id: str, *, watch: bool) -> Exit:
+async def _show_one(session: CommandSession, recovery_id: str, *, watch: bool, full: bool) -> Exit:
     if not watch:
         request = pb.GetRecoveryRequest(recovery_id=recovery_id)
-        _show(session, (await session.suite.first(RECOVERY.call(lambda stub: stub.GetRecovery, request))).recovery)
+        response = await session.suite.first(RECOVERY.call(lambda stub: stub.GetRecovery, request))
+        _show(session, response.recovery, full=full)
         return Exit.OK
     last = pb.Recovery()
     async for recovery in follow(session.suite, recovery_id):
-        _show(session, recovery)
+        _show(session, recovery, full=full)
         last = recovery
     return outcome(last)
 
 
-def _show(session: CommandSession, recovery: pb.Recovery) -> None:
+def _show(session: CommandSession, recovery: pb.Recovery, *, full: bool) -> None:
     settings = session.suite.settings
     trace_url = "" if settings is None else settings.trace_url
-    session.show(lambda: recovery_lines(recovery, trace_url), recovery)
+    session.show(lambda: recovery_lines(recovery, trace_url) if full else summary_lines(recovery), recovery)
 
 
 async def changes(suite: Suite, request: pb.ListRecoveriesRequest) -> AsyncIterator[pb.Recovery]:

@@ -12,6 +12,7 @@ from primacy.recovery.v1 import recovery_pb2_grpc
 from services.ctl.arguments import (
     CatchUpOption,
     ExpectEpochOption,
+    FullPlanOption,
     PlanOption,
     ReasonOption,
     RequestIdOption,
@@ -28,7 +29,7 @@ from services.ctl.client import RECOVERY, Method, expected_epoch
 from services.ctl.commands.recoveries import show_started
 from services.ctl.failure import Exit
 from services.ctl.session import CommandSession, command, requester
-from services.ctl.text import endpoint_text, line, strong
+from services.ctl.text import line, strong
 from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
 
 _RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
@@ -60,6 +61,7 @@ async def switchover(
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
     plan: PlanOption = False,
+    full: FullPlanOption = False,
     expect_successor: ExpectSuccessorOption = "",
     expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = True,
@@ -91,7 +93,7 @@ async def switchover(
     if not (plan or expect_successor or request_id):
         await _announce_successor(session, lambda stub: stub.StartSwitchover, request)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartSwitchover, request))
-    return await _show(session, answer, request.expected_epoch, wait_s)
+    return await _show(session, answer, request.expected_epoch, wait_s, full=full)
 
 
 @command(timeout="10s")
@@ -111,6 +113,7 @@ async def failover(
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
     plan: PlanOption = False,
+    full: FullPlanOption = False,
     expect_successor: ExpectSuccessorOption = "",
     expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = True,
@@ -141,7 +144,7 @@ async def failover(
     if not (plan or expect_successor or request_id):
         await _announce_successor(session, lambda stub: stub.StartFailover, request)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartFailover, request))
-    return await _show(session, answer, request.expected_epoch, wait_s)
+    return await _show(session, answer, request.expected_epoch, wait_s, full=full)
 
 
 async def _announce_successor(
@@ -170,14 +173,17 @@ async def _show(
     answer: pb.StartSwitchoverResponse | pb.StartFailoverResponse,
     epoch: int,
     wait_s: float | None,
+    *,
+    full: bool,
 ) -> Exit:
     if answer.HasField("recovery"):
         return await show_started(session, answer.recovery, wait_s)
     plan = answer.plan
     if plan.refusal or not plan.successor:
-        session.show(lambda: plan_lines(plan), plan)
+        session.show(lambda: plan_lines(plan, full=full), plan)
         return Exit.REFUSED
-    session.show(lambda: [*plan_lines(plan), run_plan_line(epoch, endpoint_text(plan.successor))], plan)
+    how_to_run = [run_plan_line(epoch, plan.successor)]
+    session.show(lambda: plan_lines(plan, how_to_run=how_to_run, full=full), plan)
     return Exit.OK
 
 
@@ -239,6 +245,7 @@ async def rebuild(
         str, typer.Option("--cluster", metavar="CLUSTER", help="The cluster that a blank server joins.")
     ] = "",
     plan: PlanOption = False,
+    full: FullPlanOption = False,
     expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "24h",
@@ -262,6 +269,6 @@ async def rebuild(
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
     if plan:
         how_to_run = [] if answer.plan.refusal else [run_plan_line(request.expected_epoch)]
-        session.show(lambda: [*plan_lines(answer.plan), *how_to_run], answer.plan)
+        session.show(lambda: plan_lines(answer.plan, how_to_run=how_to_run, full=full), answer.plan)
         return Exit.REFUSED if answer.plan.refusal else Exit.OK
     return await show_started(session, answer.recovery, limit_s if wait else None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from itertools import chain
 from typing import Final
@@ -27,6 +27,8 @@ from services.ctl.text import (
     good,
     indent,
     line,
+    one_screen,
+    section,
     span_text,
     strong,
     warn,
@@ -55,6 +57,8 @@ DEATHS: Final = (
 )
 _MOVES: Final = (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER)
 """Recoveries without a promotion: replicas are moved to another source."""
+_JOINS: Final = (recovery_pb2.RECOVERY_KIND_REJOIN, recovery_pb2.RECOVERY_KIND_REBUILD)
+_MOST_NAMES: Final = 2
 _LOSSES: Final[Mapping[int, tuple[str, Mood]]] = {
     recovery_pb2.Loss.STATE_PROVEN_NONE: ("none, proven", Mood.GOOD),
     recovery_pb2.Loss.STATE_BOUNDED: ("bounded", Mood.WARN),
@@ -62,17 +66,64 @@ _LOSSES: Final[Mapping[int, tuple[str, Mood]]] = {
 }
 
 
-def plan_lines(plan: recovery_pb2.Plan, held_back: str = "") -> list[Line]:
-    """Return a plan: new primary, rejected candidates, statements, possible loss, and what holds it back."""
-    return [
+def plan_lines(
+    plan: recovery_pb2.Plan, held_back: str = "", how_to_run: Sequence[Line] = (), *, full: bool = False
+) -> list[Line]:
+    """Return a plan: new primary, candidates, steps, possible loss, and what holds it back; `full` adds statements."""
+    head = [
         line(_scenario(plan), _outcome(plan), dim("  (nothing was changed)")),
         *([line(bad("this would not happen automatically"), f": {held_back}")] if held_back else []),
         *([line(strong("refused"), " ", bad(plan.refusal_reason))] if plan.refusal else []),
-        *section("candidates", candidate_lines(plan.candidates)),
-        *section("steps", [content for step in plan.steps for content in planned_step_lines(step)]),
+    ]
+    foot = [
         *([] if plan.refusal else [loss_line(plan.loss)]),
         *lost_replicas_lines(plan.lost_replicas),
         *warning_lines(plan),
+        *how_to_run,
+    ]
+    candidates = candidate_lines(plan.candidates)
+    if full:
+        steps = [content for step in plan.steps for content in planned_step_lines(step)]
+        return [*head, *section("candidates", candidates), *section("steps", steps), *foot]
+    lists = {"candidates": candidates, "steps": steps_by_server(plan.steps)}
+    return one_screen(head, lists, [*data_lines(plan.steps), *foot, *full_plan_hint(plan.steps)])
+
+
+def full_plan_hint(steps: Sequence[recovery_pb2.Step]) -> list[Line]:
+    return [line(dim("--full shows each step with its statements"))] if steps else []
+
+
+def steps_by_server(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
+    """Return the kinds of steps on each server, hook or store; those with the same steps share a line."""
+    kinds = _grouped((_where(step), step_word(step)) for step in steps if _where(step))
+    servers = _grouped((", ".join(words), where) for where, words in kinds.items())
+    return [line(_some(names), ": ", words) for words, names in servers.items()]
+
+
+def steps_by_purpose(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
+    """Return a line for each purpose of the steps, with their servers."""
+    servers = _grouped((step.purpose or step.outcome, _where(step)) for step in steps)
+    return [line(_some(names), ": ", purpose) for purpose, names in servers.items()]
+
+
+def _grouped(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
+    """Return the distinct values of each key, in the order of their first occurrence."""
+    groups: dict[str, list[str]] = {}
+    for key, value in dict.fromkeys(pairs):
+        groups.setdefault(key, []).append(value)
+    return groups
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names) if len(names) <= _MOST_NAMES else f"{names[0]} and {len(names) - 1} others"
+
+
+def data_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
+    """Return where the data of a server is exported to, and what replaces it."""
+    return [
+        line(strong(step_word(step)), f" {_where(step)}: {step.outcome}")
+        for step in steps
+        if step.kind in (recovery_pb2.STEP_KIND_EXPORT, recovery_pb2.STEP_KIND_COPY) and step.outcome
     ]
 
 
@@ -83,7 +134,7 @@ def warning_lines(plan: recovery_pb2.Plan) -> list[Line]:
 def run_plan_line(epoch: int, successor: str = "") -> Line:
     """Return the options that run a plan only in the cluster as it was shown, with its new primary if it has one."""
     expect_successor = f" --expect-successor {successor}" if successor else ""
-    return line(f"to run this plan, replace --plan with --expect-epoch {epoch}{expect_successor}")
+    return line(f"to run this plan, replace --plan with `--expect-epoch {epoch}{expect_successor}`")
 
 
 def _scenario(plan: recovery_pb2.Plan) -> Line:
@@ -99,12 +150,9 @@ def _outcome(plan: recovery_pb2.Plan) -> Line:
     chosen = strong(endpoint_text(plan.successor))
     if plan.kind in _MOVES:
         return line("move its replicas below ", chosen)
+    if plan.kind in _JOINS:
+        return line("replicate from ", chosen)
     return line("promote ", chosen) if plan.successor != plan.instance else line(chosen, " stays the primary")
-
-
-def section(title: str, body: Sequence[Line]) -> list[Line]:
-    """Return a block with a title; nothing if it is empty."""
-    return [line(strong(title)), *indent(body)] if body else []
 
 
 def candidate_lines(candidates: Sequence[recovery_pb2.PromotionCandidate]) -> list[Line]:
@@ -189,6 +237,18 @@ def progress_line(step: recovery_pb2.Step) -> Line:
     state = Span(f"{enum_word(recovery_pb2.Step.State, step.state):<7}", _STATES.get(step.state, Mood.PLAIN))
     details = f"{_where(step)}  {step.error or step.outcome or step.purpose}".strip()
     return line(f"  {step_word(step):<9} ", state, " ", bad(details) if step.error else details)
+
+
+def unfinished_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
+    """Return the steps that are running or have not succeeded, and what remains to be done by hand."""
+    lines = []
+    for step in steps:
+        if step.state in (step.STATE_RUNNING, step.STATE_FAILED, step.STATE_UNKNOWN) or step.remaining_statements:
+            state = Span(enum_word(recovery_pb2.Step.State, step.state), _STATES.get(step.state, Mood.PLAIN))
+            detail = step.error or step.outcome or step.purpose
+            lines.append(line(f"{step_word(step)} {_where(step)} ", state, detail and f": {detail}"))
+            lines += remaining_lines(step)
+    return lines
 
 
 def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
@@ -312,13 +372,32 @@ def change_lines(change: recovery_pb2.TopologyChange, result: str = "") -> list[
         line(strong(asked(change)), ": ", _state(change)),
         *([line(bad(change.error))] if change.error else []),
         *section("steps", _step_lines(change)),
-        *section(
-            "not changed", [line(endpoint_text(omitted.instance), ": ", omitted.reason) for omitted in change.left_out]
-        ),
-        *[line(warn("note "), note) for note in change.notes],
+        *section("not changed", _left_out_lines(change)),
+        *_note_lines(change),
         *([line(dim(f"recovery {change.recovery_id}"))] if change.recovery_id else []),
         *([line(good(result))] if result and change.state == change.STATE_SUCCEEDED else []),
     ]
+
+
+def change_plan_lines(
+    change: recovery_pb2.TopologyChange, how_to_run: Sequence[Line] = (), *, full: bool = False
+) -> list[Line]:
+    """Return a planned change; `full` adds its statements."""
+    if full:
+        return [*change_lines(change), *how_to_run]
+    return one_screen(
+        [line(strong(asked(change)), ": ", _state(change))],
+        {"steps": steps_by_purpose(change.steps), "not changed": _left_out_lines(change)},
+        [*_note_lines(change), *how_to_run, *full_plan_hint(change.steps)],
+    )
+
+
+def _left_out_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
+    return [line(endpoint_text(omitted.instance), ": ", omitted.reason) for omitted in change.left_out]
+
+
+def _note_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
+    return [line(warn("note "), note) for note in change.notes]
 
 
 def asked(change: recovery_pb2.TopologyChange) -> str:

@@ -1,4 +1,4 @@
-"""Views of recoveries: a list, or one in full."""
+"""Views of recoveries: a list, the summary of one, or its whole record."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from services.ctl.text import (
     endpoint_text,
     good,
     line,
+    one_screen,
     plain,
+    section,
     span_text,
     strong,
     time_text,
@@ -27,14 +29,16 @@ from services.ctl.text import (
 from services.ctl.views.plan import (
     asked,
     candidate_lines,
+    data_lines,
     loss_cell,
     loss_line,
     lost_replicas_lines,
     phases_line,
     recovery_state,
     remaining_lines,
-    section,
+    steps_by_server,
     steps_lines,
+    unfinished_lines,
 )
 from services.shared.topology.codes import code_for
 
@@ -50,12 +54,15 @@ def recoveries_lines(recoveries: Sequence[pb.Recovery]) -> list[Line]:
     """Return two lines per recovery, in the order given: what happened, then its cluster, duration, loss and id."""
     lines: list[Line] = []
     for recovery in recoveries:
-        start = f"{recovery.start_time.ToDatetime():%Y-%m-%d %H:%M:%S}Z" if recovery.HasField("start_time") else "-"
         _, state, what, took, loss, cluster, _ = recovery_cells(recovery)
         facts = (cell for cell in (state, took, loss, cluster) if plain(cell))
         details = line("  ", *(part for cell in facts for part in (cell, "  ")), dim(recovery.recovery_id[:8]))
-        lines += [line(dim(start), "  ", what), details]
+        lines += [line(dim(_start(recovery)), "  ", what), details]
     return wrapped(lines) or [line("no recovery matches")]
+
+
+def _start(recovery: pb.Recovery) -> str:
+    return f"{recovery.start_time.ToDatetime():%Y-%m-%d %H:%M:%S}Z" if recovery.HasField("start_time") else "-"
 
 
 def recovery_cells(recovery: pb.Recovery) -> tuple[Line, ...]:
@@ -75,6 +82,28 @@ def _cluster(recovery: pb.Recovery) -> str:
     """Return the name of a cluster; without an alias, it is that of a server that may no longer exist."""
     alias = recovery.cluster_alias
     return recovery.cluster_id if not alias or names_instance(alias) else alias
+
+
+def summary_lines(recovery: pb.Recovery) -> list[Line]:
+    """Return a recovery on one screen: its result and loss, then its cause, the choice and the steps."""
+    took = f"took {_took(recovery)}" if recovery.HasField("end_time") else ""
+    facts = (f"cluster {_cluster(recovery)}", _start(recovery), _started_by(recovery), took)
+    head = [
+        line(strong(_what(recovery)), ": ", recovery_state(recovery)),
+        line("  ", dim(", ".join(filter(None, facts)))),
+        *([line(strong("error"), " ", bad(recovery.error))] if recovery.error else []),
+        *_consequences(recovery),
+        *data_lines(recovery.steps),
+        *([line(strong("finding"), f" {recovery.description}")] if recovery.description else []),
+        *_reason_lines(recovery),
+    ]
+    lists = {
+        "candidates": candidate_lines(recovery.candidates),
+        "done": steps_by_server(step for step in recovery.steps if step.state == step.STATE_DONE),
+        "not done": unfinished_lines(recovery.steps),
+    }
+    acknowledged = _acknowledged(recovery) if recovery.HasField("acknowledgement") else []
+    return one_screen(head, lists, [*acknowledged, line(dim("--full shows the policy, each gate and each step"))])
 
 
 def recovery_lines(recovery: pb.Recovery, trace_url: str = "") -> list[Line]:
@@ -112,11 +141,17 @@ def result_lines(recovery: pb.Recovery) -> list[Line]:
         _result_sentence(recovery),
         *([line(strong("error"), " ", bad(recovery.error))] if recovery.error else []),
         *section("after failed steps", remaining),
+        *_consequences(recovery),
+        line(dim(f"`primacy recoveries {recovery.recovery_id[:8]} --full` shows the whole record")),
+    ]
+
+
+def _consequences(recovery: pb.Recovery) -> list[Line]:
+    return [
         *_unfenced(recovery),
         *([loss_line(recovery.loss)] if recovery.epoch and recovery.HasField("loss") else []),
         *lost_replicas_lines(recovery.lost_replicas),
         *_write_block_line(recovery),
-        line(dim(f"`primacy recoveries {recovery.recovery_id}` shows the whole record")),
     ]
 
 
@@ -166,10 +201,12 @@ def _trigger_lines(recovery: pb.Recovery) -> list[Line]:
     if recovery.description:
         when = f" at {time_text(recovery.detect_time)}" if recovery.HasField("detect_time") else ""
         lines.append(line(strong("finding"), f"{when}: {recovery.description}"))
+    return [*lines, *_reason_lines(recovery)]
+
+
+def _reason_lines(recovery: pb.Recovery) -> list[Line]:
     reason = recovery.terms.reason or recovery.change.reason
-    if reason:
-        lines.append(line(strong("reason"), f" {reason}"))
-    return lines
+    return [line(strong("reason"), f" {reason}")] if reason else []
 
 
 def _unfenced(recovery: pb.Recovery) -> list[Line]:

@@ -175,7 +175,7 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
     }
     node = FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)
     async with running(node):
-        common = ["--plan", "--nodes", str(node.node)]
+        common = ["--plan", "--full", "--nodes", str(node.node)]
         assert await asyncio.to_thread(run, ["relocate", "a", "--below", "b", *common]) == 0
         assert capsys.readouterr().out.splitlines() == [
             "relocate a:3306 below b:3306: planned  (nothing was changed)",
@@ -188,7 +188,7 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
             "not changed",
             "  b:3306: by file and offset",
             "note it stands still",
-            "to run this plan, replace --plan with --expect-epoch 3",
+            "to run this plan, replace --plan with `--expect-epoch 3`",
         ]
         assert await asyncio.to_thread(run, ["relocate", "a", "--up", *common]) == 1
         assert "refused: it has purged x:1" in capsys.readouterr().out

@@ -406,7 +406,9 @@ async def test_first_characters_of_an_id_are_enough() -> None:
     async with one_node(ListRecoveries=listed, GetRecovery=recovery_pb2.GetRecoveryResponse(recovery=found)) as node:
         shown = await ask(node, "recoveries", RECOVERY_ID[:6])
         unknown = await ask(node, "recoveries", "ffff")
+        full = await ask(node, "recoveries", RECOVERY_ID, "--full")
 
+    assert ["fencing token" in done.out for done in (shown, full)] == [False, True]
     assert (shown.code, unknown.code) == (0, 3)
     assert node.asked[1][1].recovery_id == RECOVERY_ID
 

@@ -26,7 +26,7 @@ from services.ctl.views.findings import (
     is_alarm,
 )
 from services.ctl.views.plan import loss_line, plan_lines, preflight_lines, would_break
-from services.ctl.views.recoveries import recoveries_lines, recovery_lines
+from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
 from services.ctl.views.registry import standing_lines, why_held_back
 from services.ctl.views.status import NodeStatus, health_lines, nodes_lines
 from services.ctl.views.topology import primaries_lines
@@ -205,7 +205,7 @@ def test_a_plan_says_when_nothing_of_it_would_happen(standing: policy_pb2.GetPol
 
 def test_plan_shows_candidates_statements_and_loss() -> None:
     assert (
-        text(plan_lines(PLAN))
+        text(plan_lines(PLAN, full=True))
         == """
 if p:3306 were dead: promote r1:3306  (nothing was changed)
 candidates
@@ -226,6 +226,13 @@ def test_plan_without_a_successor_says_so() -> None:
     (head, *_) = plan_lines(recovery_pb2.Plan(instance=at("p")))
 
     assert plain(head) == "if p:3306 were dead: no recovery is possible  (nothing was changed)"
+
+
+@pytest.mark.parametrize("kind", [recovery_pb2.RECOVERY_KIND_REJOIN, recovery_pb2.RECOVERY_KIND_REBUILD])
+def test_plan_that_attaches_a_server_announces_no_promotion(kind: recovery_pb2.RecoveryKind.ValueType) -> None:
+    plan = recovery_pb2.Plan(kind=kind, instance=at("r1"), successor=at("p"))
+
+    assert "of r1:3306: replicate from p:3306" in text(plan_lines(plan))
 
 
 def test_loss_that_was_not_stated_is_not_none() -> None:
@@ -256,6 +263,27 @@ lost replicas r3:3306
 time confirm 40 ms
 trace 7d0c
 acknowledged by ada at 2026-01-31 12:00:00.000Z: seen"""
+    )
+
+
+def test_summary_of_a_recovery_begins_with_its_result_and_keeps_what_remains() -> None:
+    assert (
+        text(summary_lines(RECOVERY))
+        == """
+failover p:3306 -> r1:3306: succeeded-with-losses
+  cluster orders, 2026-01-31 11:59:59Z, started automatically, took 500 ms
+fence promoted unfenced: not reached
+loss none, proven: r1 has all
+lost replicas r3:3306
+finding The primary does not respond.
+done
+  r1:3306: promote
+not done
+  fence p:3306 failed: not reached
+  repoint r3:3306 failed: does not respond
+       remains: START REPLICA;
+acknowledged by ada at 2026-01-31 12:00:00.000Z: seen
+--full shows the policy, each gate and each step"""
     )
 
 

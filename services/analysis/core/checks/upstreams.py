@@ -45,9 +45,8 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
         option = f" --channel {upstream.channel.name}" if upstream.channel.name else ""
         start = f"`primacy replication start {primary.key}{option}`"
         if channel is None:
-            yield Seen(
-                primary.key, f"it lacks {name}", f"`primacy recoveries {view.name}` shows why it was not created"
-            )
+            attempts = f"`primacy recoveries --cluster {view.name}` lists the attempts to create it"
+            yield Seen(primary.key, f"it lacks {name}", attempts)
         elif is_stopped_by_hand(channel):
             yield Seen(primary.key, f"{name} is stopped", f"{start}; or {command_for('remove', view.name, channel)}")
         elif not channel.replicating:

@@ -13,8 +13,8 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 from services.ctl.client import HEALTH, PRIMARIES, RECOVERY
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
-from services.ctl.text import Line, dim, endpoint_text, line, strong
-from services.ctl.views.plan import warning_lines
+from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong
+from services.ctl.views.plan import full_plan_hint, steps_by_purpose, warning_lines
 from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.registry.policy import Durability, value_text, values_of
 
@@ -39,15 +39,22 @@ async def plan_durability(session: CommandSession, policy: registry_pb2.Policy) 
     return (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
 
 
-def durability_lines(durability: Durability, plan: recovery_pb2.Plan) -> list[Line]:
-    """Return the statements for each server, the price, and what a single failure would lead to."""
+def durability_lines(durability: Durability, plan: recovery_pb2.Plan, *, full: bool = False) -> list[Line]:
+    """Return the steps, the price, and what a single failure would lead to; `full` adds the statements."""
     lines = [line(f"no server is changed now: {plan.refusal_reason}")] if plan.refusal else []
-    for step in plan.steps:
-        if statements := step.statements or step.remaining_statements:
-            lines.append(line(strong(endpoint_text(step.instance)), f": {step.purpose or step.outcome}"))
-            lines += [line(dim(f"    {statement}")) for statement in statements]
-    lines.append(line(strong(f"price of {value_text(durability)}"), f": {_PRICES[durability]}"))
-    return [*lines, *warning_lines(plan)]
+    price = [line(strong(f"price of {value_text(durability)}"), f": {_PRICES[durability]}"), *warning_lines(plan)]
+    if not full:
+        steps = [step for step in plan.steps if step.statements]
+        by_hand = [content for step in plan.steps if not step.statements for content in _statement_lines(step)]
+        lists = {"steps": steps_by_purpose(steps), "by hand": by_hand}
+        return one_screen(lines, lists, [*price, *full_plan_hint(plan.steps)])
+    return [*lines, *(content for step in plan.steps for content in _statement_lines(step)), *price]
+
+
+def _statement_lines(step: recovery_pb2.Step) -> list[Line]:
+    statements = [line(dim(f"    {statement}")) for statement in step.statements or step.remaining_statements]
+    head = line(strong(endpoint_text(step.instance)), f": {step.purpose or step.outcome}")
+    return [head, *statements] if statements else []
 
 
 async def await_durability(session: CommandSession, policy: registry_pb2.Policy) -> None:

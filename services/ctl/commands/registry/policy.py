@@ -12,7 +12,7 @@ import typer
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.arguments import names_instance, parse_endpoint, parse_optional_span
+from services.ctl.arguments import FullPlanOption, names_instance, parse_endpoint, parse_optional_span
 from services.ctl.client import RECOVERY, REGISTRY
 from services.ctl.commands.registry.durability import await_durability, durability_lines, plan_durability
 from services.ctl.commands.registry.requests import (
@@ -28,7 +28,7 @@ from services.ctl.commands.registry.requests import (
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues
-from services.ctl.text import line
+from services.ctl.text import line, wrapped
 from services.ctl.views.registry import planned_policy_line, standing_lines
 from services.shared.registry.policy import (
     FIELDS,
@@ -91,9 +91,8 @@ async def set_policy(
     scope: ScopeArgument,
     reason: WhyOption,
     replace: Annotated[bool, typer.Option("--replace", help="Remove all other fields from the scope.")] = False,
-    plan: Annotated[
-        bool, typer.Option("--plan", help="Only show the result, or the statements of --durability.")
-    ] = False,
+    plan: Annotated[bool, typer.Option("--plan", help="Only show the result, or the steps of --durability.")] = False,
+    full: FullPlanOption = False,
     span: ExpiryOption = "",
     force: ForceOption = False,
     **options: Any,
@@ -116,10 +115,10 @@ async def set_policy(
     request.update_mask.paths.extend(["*"] if replace else [*values, "expire_after"])
     await set_subject(session.suite, request, scope)
     if "durability" in values:
-        await _set_durability(session, request, scope, values["durability"], only_plan=plan)
+        await _set_durability(session, request, scope, values["durability"], only_plan=plan, full=full)
     elif plan:
         policy = await _validate(session, request)
-        session.show(lambda: [planned_policy_line(policy, scope)], policy)
+        session.show(lambda: wrapped([planned_policy_line(policy, scope)]), policy)
     else:
         await write(session, lambda stub: stub.SetPolicy, request, named=scope)
 
@@ -132,7 +131,13 @@ async def _validate(session: CommandSession, request: pb.SetPolicyRequest) -> pb
 
 
 async def _set_durability(
-    session: CommandSession, request: pb.SetPolicyRequest, scope: str, durability: Durability, *, only_plan: bool
+    session: CommandSession,
+    request: pb.SetPolicyRequest,
+    scope: str,
+    durability: Durability,
+    *,
+    only_plan: bool,
+    full: bool,
 ) -> None:
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
     if request.policy.instance:
@@ -150,7 +155,7 @@ async def _set_durability(
         raise CtlError(f"durability {value_text(durability)} is refused: {plan.refusal_reason}", Exit.REFUSED)
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:
-        session.show(lambda: durability_lines(durability, plan), plan)
+        session.show(lambda: durability_lines(durability, plan, full=full or not only_plan), plan)
     if only_plan:
         return
     await write(session, lambda stub: stub.SetPolicy, request, named=scope)
