@@ -64,6 +64,7 @@ _NEXT_STEPS: Final[Mapping[str, str]] = {
     "NO_PROMOTION_CANDIDATE": "`primacy plan HOST:PORT` shows why each replica is refused",
     "RECOVERY_OPEN": "watch it: primacy recoveries ID --watch",
     "TOO_LATE_TO_CANCEL": "`primacy recoveries ID` shows its progress",
+    "NOT_PUBLIC": "this command needs the role node: run it on a node",
     "NOT_LEADER": "specify its node with --nodes",
 }
 """What to do next, for errors whose message does not already say it."""
@@ -84,7 +85,8 @@ def exit_code_of(code: grpc.StatusCode) -> Exit:
 
 def describe(where: str, error: RemoteError) -> CtlError:
     """Return the user's error for a failed call to `where`: what happened, and what to do next."""
-    return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code_of(error.code))
+    exit_code = Exit.REFUSED if error.reason == "NOT_PUBLIC" else exit_code_of(error.code)
+    return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code)
 
 
 _HUNG_UP: Final = ("Socket closed", "handshake failed")

@@ -12,7 +12,7 @@ from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
 from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
 
 from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.roles import INTERNAL_SERVICES
+from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED, is_public
 from services.shared.runtime.status import parse_error
 from services.shared.topology.key import InstanceKey
 from tests.contract.conftest import Staging
@@ -294,3 +294,16 @@ async def test_neither_the_off_switch_nor_a_switchover_is_open_to_another_unix_u
                 cluster=staging.primary, successor=target, validate_only=True
             )
             await assert_refused(recovery.StartSwitchover(switchover), "operator")
+
+
+@needs_root
+async def test_no_public_port_has_an_internal_service_for_a_caller_that_is_not_a_node(staging: Staging) -> None:
+    # One method of each service: a caller that tries all of them is disconnected for flooding.
+    internal = {method.split("/")[1]: method for method in REQUIRED if not is_public(method)}.values()
+    for listener in asdict(staging.leader).values():
+        async with relay_of(NOBODY, listener) as endpoint, open_channel(endpoint) as channel:
+            raw: Any = channel
+            codes = {method: await raw.unary_unary(method)(b"", timeout=30).code() for method in internal}
+            assert codes == dict.fromkeys(internal, grpc.StatusCode.UNIMPLEMENTED)
+            statuses = await raw.unary_unary(f"/{HEALTH}/List")(b"", timeout=30)
+            assert [service for service in INTERNAL_SERVICES if service.encode() in statuses] == []

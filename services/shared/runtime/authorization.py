@@ -28,7 +28,7 @@ from services.shared.runtime.errors import DomainError
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.identification import UNKNOWN, address_of, identity_of_caller, service_user
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
-from services.shared.runtime.roles import REQUIRED, Role, role_of_callers
+from services.shared.runtime.roles import REQUIRED, Role, is_public, role_of_callers
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import shown
 from services.shared.runtime.trust import CertificateRefused, TrustOutdated
@@ -44,7 +44,7 @@ _RECHECK_S: Final = 1.0
 
 @dataclass
 class RoleMissing(DomainError):
-    """The caller does not have the role that a method needs; without `required`, no role may call it."""
+    """The caller does not have the role that a public method needs."""
 
     caller: str
     method: str
@@ -52,19 +52,28 @@ class RoleMissing(DomainError):
     required: str
 
     def __str__(self) -> str:
-        if not self.required:
-            return f"{self.method} may not be called"
         return f"{self.method} needs the role {self.required}, and {self.caller} has {self.role}: {self._remedy()}"
 
     def _remedy(self) -> str:
         if self.caller == UNKNOWN.name:
             return "the kernel reports no user for this connection; connect to the port of the service itself"
-        if self.required in (Role.NODE.word, Role.AGENT.word):
-            return f"only the certificate of {'a node' if self.required == Role.NODE.word else 'an agent'} has it"
+        if self.required == Role.NODE.word:
+            return "only the certificate of a node has it"
         cure = f"use a token, or ask an admin to run `primacy role set {self.caller} {self.required}`"
         if self.caller.startswith("token:"):
             return f"use a token of `primacy token create NAME --role {self.required}`"
         return f"run it as their user (sudo -u {service_user()}), {cure}" if self.caller.startswith("unix:") else cure
+
+
+@dataclass
+class NotPublic(DomainError):
+    """The method does not exist for this caller. The message helps to find a node that has the wrong identity."""
+
+    caller: str
+    role: str
+
+    def __str__(self) -> str:
+        return f"there is no such method for {self.caller}, which has the role {self.role}"
 
 
 def credentials_of(context: Any) -> CallerCredentials:
@@ -143,7 +152,9 @@ class AuthorizationInterceptor(HandlerInterceptor):
         if required is None or not (caller.role.includes(required) or limited):
             set_caller(caller)  # Refused calls are recorded, too.
             log.warning("call.refused", extra={"caller": caller.name, "method": method, "role": caller.role.word})
-            raise RoleMissing(caller.name, method, caller.role.word, "" if required is None else required.word)
+            if required is None or not is_public(method):
+                raise NotPublic(caller.name, caller.role.word)
+            raise RoleMissing(caller.name, method, caller.role.word, required.word)
         if (
             REQUIRED[method] > Role.VIEWER
             and not self._source.current

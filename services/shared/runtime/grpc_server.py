@@ -20,6 +20,7 @@ from services.shared.runtime.authorization import (
     AuthorizationInterceptor,
     ClusterLimits,
     ClusterNotAllowed,
+    NotPublic,
     RoleMissing,
 )
 from services.shared.runtime.call_limits import Arrivals, CallLimits, TooManyCalls
@@ -35,6 +36,7 @@ from services.shared.runtime.roles import (
     CERTIFICATE_REFUSED,
     CLUSTER_NOT_ALLOWED,
     INTERNAL_SERVICES,
+    NOT_PUBLIC,
     REQUIRED,
     ROLE_MISSING,
     TOKEN_REFUSED,
@@ -57,6 +59,7 @@ memory."""
 STOP_GRACE_S: Final = 5.0
 _REFUSALS: Final[ErrorTable] = {
     RoleMissing: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, ROLE_MISSING),
+    NotPublic: ErrorRule(grpc.StatusCode.UNIMPLEMENTED, NOT_PUBLIC),
     ClusterNotAllowed: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, CLUSTER_NOT_ALLOWED),
     TokenRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, TOKEN_REFUSED),
     CertificateRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, CERTIFICATE_REFUSED),

@@ -11,11 +11,14 @@ from urllib.parse import quote, unquote
 
 ROLE_MISSING: Final = "ROLE_MISSING"
 """Reason of the error for a caller who does not have the role for a method."""
+NOT_PUBLIC: Final = "NOT_PUBLIC"
 TOKEN_REFUSED: Final = "TOKEN_REFUSED"  # noqa: S105  It is no token.
 CERTIFICATE_REFUSED: Final = "CERTIFICATE_REFUSED"
 TRUST_OUTDATED: Final = "TRUST_OUTDATED"
 CLUSTER_NOT_ALLOWED: Final = "CLUSTER_NOT_ALLOWED"
-REFUSALS: Final = frozenset({ROLE_MISSING, TOKEN_REFUSED, CERTIFICATE_REFUSED, TRUST_OUTDATED, CLUSTER_NOT_ALLOWED})
+REFUSALS: Final = frozenset(
+    {ROLE_MISSING, NOT_PUBLIC, TOKEN_REFUSED, CERTIFICATE_REFUSED, TRUST_OUTDATED, CLUSTER_NOT_ALLOWED}
+)
 """Reasons of errors for callers who may not make a call, and so can make any number of them."""
 
 
@@ -117,9 +120,10 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.consensus.v1.RaftService": {_N: "Vote Append InstallSnapshot TimeoutNow Forward"},
 }
 INTERNAL_SERVICES: Final = frozenset(_INTERNAL_METHODS)
-"""Services that only primacy's own processes may call. Reflection, the relay and the gateway do not offer them, and
-each has a proto file that no public one imports. Their methods that only read have the role `VIEWER`, so that nodes can
-still call them while their trust is outdated, as it is without a quorum."""
+"""Services that only primacy's own processes may call. For any other caller they are unimplemented. Reflection, health,
+the relay and the gateway do not offer them, and each has a proto file that no public one imports. Their methods that
+only read have the role `VIEWER`, so that nodes can still call them while their trust is outdated, as it is without a
+quorum."""
 REQUIRED: Final[Mapping[str, Role]] = {
     f"/{service}/{method}": role
     for service, roles in {**_METHODS, **_INTERNAL_METHODS}.items()

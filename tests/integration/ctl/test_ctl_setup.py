@@ -195,7 +195,8 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
     assert "cert:ann" in (await primacy("audit", environment=variables)).out
     assert verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslclient")
     assert not verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslserver")
-    assert "needs the role node" in (await primacy("invite", environment=variables)).err
+    refused = await primacy("invite", environment=variables)
+    assert (refused.code, "needs the role node" in refused.err) == (1, True)
 
     # The group's record decides what a token gives, not its prefix.
     disguised = (await host.invite("--user", "eve")).replace("primacy_login_", "primacy_join_")

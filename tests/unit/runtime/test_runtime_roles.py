@@ -122,8 +122,8 @@ async def test_internal_service_is_served_to_nodes_only_and_is_not_in_reflection
     try:
         async with secure_channel(port, own) as node, secure_channel(port, authority.issue("ann", "admin")) as admin:
             await verdict_pb2_grpc.VerdictServiceStub(node).WatchVerdicts(request).read()
-            with pytest.raises(grpc.aio.AioRpcError, match="needs the role node"):
-                await verdict_pb2_grpc.VerdictServiceStub(admin).WatchVerdicts(request).read()
+            refusal = await refused(verdict_pb2_grpc.VerdictServiceStub(admin).WatchVerdicts(request).read())
+            assert (refusal.code, refusal.reason) == (grpc.StatusCode.UNIMPLEMENTED, "NOT_PUBLIC")
             questions = [
                 ServerReflectionRequest(list_services=""),
                 *(ServerReflectionRequest(file_containing_symbol=service) for service in INTERNAL_SERVICES),
