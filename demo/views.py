@@ -51,7 +51,11 @@ async def opinions(suite: Suite) -> list[NodeOpinion]:
 
 def watch_findings(suite: Suite) -> AsyncIterator[analysis_pb2.WatchFindingsResponse]:
     """Yield what analysis says: the findings that hold, then changes and progress."""
-    return suite.watch(ANALYSIS.stream(lambda stub: stub.WatchFindings, analysis_pb2.WatchFindingsRequest()))
+    return suite.watch(
+        ANALYSIS.stream(
+            lambda stub: stub.WatchFindings, analysis_pb2.WatchFindingsRequest(view=analysis_pb2.FINDING_VIEW_FULL)
+        )
+    )
 
 
 def watch_primaries(suite: Suite) -> AsyncIterator[primary_pb2.WatchPrimariesResponse]:

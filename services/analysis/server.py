@@ -41,7 +41,11 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
     ) -> AsyncIterator[pb.WatchFindingsResponse]:
         async with aclosing(self._app.watch_findings()) as stream:
             async for changes in stream:
-                yield convert.changes_to_proto(changes, self._app.revision, self._app.staleness(), self._app.now())
+                response = convert.changes_to_proto(changes, self._app.revision, self._app.staleness(), self._app.now())
+                if request.view != pb.FINDING_VIEW_FULL:
+                    for finding in response.changed:
+                        convert.remove_evidence(finding)
+                yield response
 
     async def ListChanges(self, request: pb.ListChangesRequest, context: Any) -> pb.ListChangesResponse:
         subject = convert.subject_from_proto(request)

@@ -205,7 +205,9 @@ class SuiteNode:
 
     async def conditions(self) -> dict[str, list[analysis_pb2.Condition]]:
         """Return the conditions that analysis derives, by cluster id."""
-        call = self.analysis.WatchFindings(analysis_pb2.WatchFindingsRequest(), timeout=10)
+        call = self.analysis.WatchFindings(
+            analysis_pb2.WatchFindingsRequest(view=analysis_pb2.FINDING_VIEW_FULL), timeout=10
+        )
         first = await anext(aiter(call))
         call.cancel()
         return {cluster.cluster_id: list(cluster.conditions) for cluster in first.clusters}

@@ -161,7 +161,7 @@ class BoardFeed:
 
     async def _follow_findings(self) -> None:
         first = True
-        call = self._analysis.WatchFindings(analysis_pb2.WatchFindingsRequest())
+        call = self._analysis.WatchFindings(analysis_pb2.WatchFindingsRequest(view=analysis_pb2.FINDING_VIEW_FULL))
         async for message in follow(call, "analysis", _SILENCE):
             self._responds("analysis")
             if message.progress:

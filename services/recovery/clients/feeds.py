@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 import grpc
@@ -77,10 +78,11 @@ class Feeds:
         """Whether the current call of a stream has received a message; without entry: not tried yet."""
         topology = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
+        with_evidence = partial(analysis_pb2.WatchFindingsRequest, view=analysis_pb2.FINDING_VIEW_FULL)
         group, records, registry = consensus.group, consensus.records, consensus.registry
         self._streams: dict[str, tuple[Callable[[Any], Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
             "discovery": (topology.WatchTopology, self._follower.request, self._take_topology),
-            "analysis": (findings.WatchFindings, analysis_pb2.WatchFindingsRequest, self._take_findings),
+            "analysis": (findings.WatchFindings, with_evidence, self._take_findings),
             _LEADER: (group.WatchLeader, consensus_pb2.WatchLeaderRequest, self._take_leader),
             "consensus records": (records.WatchRecords, journal_pb2.WatchRecordsRequest, self._take_records),
             "consensus primaries": (records.WatchClusters, journal_pb2.WatchClustersRequest, self._take_primaries),

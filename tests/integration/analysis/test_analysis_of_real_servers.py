@@ -47,7 +47,7 @@ class Watch:
     async def finds(self, kind: pb.FindingKind.ValueType, within_s: float) -> pb.Finding:
         """Watch until there is a finding of this kind, and return it."""
         seen: list[str] = []
-        call = self.stub.WatchFindings(pb.WatchFindingsRequest())
+        call = self.stub.WatchFindings(pb.WatchFindingsRequest(view=pb.FINDING_VIEW_FULL))
         try:
             async with asyncio.timeout(within_s):
                 async for message in call:

@@ -66,7 +66,7 @@ async def test_a_delta_becomes_a_finding_for_watchers(analysis: Analysis, discov
     discovery.snapshot = a_topology(a_primary(), a_replica(1), a_replica(2))
     await eventually(lambda: discovery.streams > 0, within=15)
     discovery.change(a_primary(), a_replica(1), a_replica(2))
-    watch = analysis.stub.WatchFindings(pb.WatchFindingsRequest())
+    watch = analysis.stub.WatchFindings(pb.WatchFindingsRequest(view=pb.FINDING_VIEW_FULL))
     changes = aiter(watch)
     async with asyncio.timeout(15):
         first = await anext(changes)
@@ -142,6 +142,11 @@ async def test_a_structure_warning_is_listed_without_a_finding(analysis: Analysi
     (basic,) = (await analysis.stub.ListFindings(pb.ListFindingsRequest(min_severity=pb.SEVERITY_INFO))).findings
     assert basic.description == finding.description
     assert not basic.orchestrator_warnings
+    for view, expected in ((pb.FINDING_VIEW_UNSPECIFIED, basic), (pb.FINDING_VIEW_FULL, finding)):
+        watch = analysis.stub.WatchFindings(pb.WatchFindingsRequest(view=view))
+        (watched,) = (await anext(aiter(watch))).changed
+        watch.cancel()
+        assert watched.orchestrator_warnings == expected.orchestrator_warnings
     assert not finding.actionable
 
 
@@ -270,7 +275,7 @@ async def test_pages_of_findings(analysis: Analysis, discovery: FakeDiscovery) -
 
 async def test_stops_cleanly_with_a_watcher_connected(analysis: Analysis, discovery: FakeDiscovery) -> None:
     await until_serving(analysis)
-    watch = analysis.stub.WatchFindings(pb.WatchFindingsRequest())
+    watch = analysis.stub.WatchFindings(pb.WatchFindingsRequest(view=pb.FINDING_VIEW_FULL))
     await anext(aiter(watch))
     analysis.terminate()
     async with asyncio.timeout(15):

@@ -158,7 +158,8 @@ async def _recorded(node: SuiteNode) -> AsyncIterator[dict[str, list[Any]]]:
     streams: dict[str, list[Any]] = {name: [] for name in _COMPARISONS}
 
     async def record(name: str) -> None:
-        async for message in _call(node, name):
+        fields = {"view": "FINDING_VIEW_FULL"} if name == "WatchFindings" else {}
+        async for message in _call(node, name, **fields):
             streams[name].append(message)
 
     async with asyncio.TaskGroup() as group:
