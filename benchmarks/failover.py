@@ -12,6 +12,7 @@ application behind a real HAProxy, `client` with one whose SQLAlchemy engine use
 `kill`, in turn without telemetry and with traces and metrics sent to an OpenTelemetry receiver on this machine.
 `FLAVOR=mariadb` measures MariaDB. `DURABILITY=strict` sets that policy, and each fault waits until it is in force.
 `forwarder` is `kill` with each server behind a TCP forwarder, which accepts connections and then ends them.
+`upstream` is the time until a new primary imports, on both flavours: see `upstream`.
 
 With `RTT_MS` or `BEFORE`, nodes, servers and the application are in three sites: see `outages`.
 
@@ -48,7 +49,7 @@ import psutil
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from benchmarks import outages
+from benchmarks import outages, upstream
 from benchmarks.handover import hand_over_again_and_again
 from benchmarks.late import LateFailover
 from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
@@ -85,6 +86,7 @@ _MODES: Final = (
     "client",
     "telemetry",
     "forwarder",
+    "upstream",
 )
 _SWITCHOVERS: Final = ("switchover", "positions")
 _PHASES: Final = (
@@ -164,6 +166,10 @@ async def main() -> None:
         return
     if mode not in _MODES:
         raise SystemExit(f"MODE={mode} is none of {', '.join(_MODES)}")
+    if mode == "upstream":
+        for measured in flavors:
+            await upstream.measure(measured, runs)
+        return
     if mode in _SWITCHOVERS and (profile.connections or profile.resident_bytes):
         raise SystemExit(f"PROFILE={profile.name} applies to one primary, and MODE={mode} alternates between two")
     if os.environ.get("AGENT") == "1":

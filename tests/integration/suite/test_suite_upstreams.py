@@ -11,6 +11,7 @@ import pytest
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
+from tests.support.lab.imports import make_outside_source, start_import
 from tests.support.lab.replication import is_replicating
 from tests.support.lab.writer import Writer
 from tests.support.operator import Operator, suite_of
@@ -19,27 +20,6 @@ pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
 _IMPORTED = 1_000_000
 """The first row of the other team."""
-
-
-async def _start_import(primary: LabInstance, source: LabInstance) -> None:
-    account = source.credentials.replication
-    if primary.flavor is Flavor.MYSQL:
-        await primary.execute(
-            f"CHANGE REPLICATION SOURCE TO SOURCE_HOST='{source.host}', SOURCE_PORT={source.port},"
-            f" SOURCE_USER='{account.user}', SOURCE_PASSWORD='{account.password}', SOURCE_AUTO_POSITION=1,"
-            " GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1 FOR CHANNEL 'legacy'",
-            "CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE = ('private.%') FOR CHANNEL 'legacy'",
-            "START REPLICA FOR CHANNEL 'legacy'",
-        )
-    else:
-        await primary.execute(
-            f"CHANGE MASTER 'legacy' TO MASTER_HOST='{source.host}', MASTER_PORT={source.port},"
-            f" MASTER_USER='{account.user}', MASTER_PASSWORD='{account.password}', MASTER_USE_GTID=slave_pos,"
-            " MASTER_CONNECT_RETRY=1, MASTER_SSL=0",
-            "SET default_master_connection = 'legacy'",
-            "SET GLOBAL replicate_wild_ignore_table = 'private.%'",
-            "START SLAVE 'legacy'",
-        )
 
 
 async def _channels(server: LabInstance) -> list[str]:
@@ -56,12 +36,7 @@ async def _has_imported(server: LabInstance, source: LabInstance) -> bool:
 async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     source = fleet["x"]
-    await source.execute("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MARIADB:
-        await source.execute("SET GLOBAL gtid_domain_id = 7")
-        await fleet["p"].execute("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
-        for server in (fleet["p"], fleet["a"]):
-            await server.execute("SET GLOBAL gtid_domain_id = 3")
+    await make_outside_source(source, [fleet["p"], fleet["a"]])
     account = source.credentials.replication
     async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
@@ -69,7 +44,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
         await eventually(node.primaries, within=60, retry_on=grpc.aio.AioRpcError)
         await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
         await operator.run("name set {p} shop")
-        await _start_import(fleet["p"], source)
+        await start_import(fleet["p"], source)
 
         async def is_found() -> bool:
             return "legacy: found" in await operator.run("members {p}")
