@@ -97,6 +97,8 @@ class Checker:
     _hands_off_s: float = 0.0
     _unclaimed: dict[Server, bool] = field(default_factory=dict)
     """Servers that a person has promoted and the record does not show as such; True: no node could see it in time."""
+    _unpublished: set[Server] = field(default_factory=set)
+    """Servers that primacy has made writable, until the published primary admits applications again."""
     _promotions: dict[str, _Promotion] = field(default_factory=dict)
     _since_s: dict[Hashable, float] = field(default_factory=dict)
     _written_s: dict[Server, float] = field(default_factory=dict)
@@ -204,6 +206,8 @@ class Checker:
                 self.violate(Violation.SECOND_PROMOTION if is_chosen else Violation.AVOIDABLE_LOSS, evidence)
         old = cluster.published
         is_sound = old is cluster.rightful and old is not server and not (cluster.lacking_on(old) or old.has_lost_data)
+        is_sound &= server not in self._unpublished  # That promotion was judged, and is only completed now.
+        self._unpublished.add(server)
         # After a downtime, primacy must probe again. Otherwise a crash is a reason until a probe shows the restart.
         notice_s = 0.05 if old is not None and old.start_s <= self._hands_off_s else _NOTICE_S
         if is_sound and is_automatic and self._duration_s(("in service", old)) > age_s + notice_s:
@@ -372,6 +376,8 @@ class Checker:
             has_started_read_only = server.origin is Origin.START and server.variables.read_only
             self._lasts(("in service", server), is_reachable and not has_started_read_only)
             self._lasts(("writable", server), server.runs and server.admits(Account.APPLICATION))
+            if server is self.cluster_of(server).published and server.runs and server.admits(Account.APPLICATION):
+                self._unpublished.difference_update(self.cluster_of(server).members)
 
     async def run(self) -> None:
         while True:

@@ -332,7 +332,7 @@ class Nemesis:
         running = (member for member in self._cluster.members if member.runs and member is not self._primary)
         replicas = [member for member in running if member.channel.replicates]
         replica = replica if replica in replicas else next(iter(replicas), replica)
-        if source is not None and replica in replicas and await self._remove_channel(replica):
+        if source is not None and replica in replicas and await remove_channel(replica):
             self._fleet.attach(replica, source)
 
     async def add_replica(self, primary: Server) -> None:
@@ -461,23 +461,13 @@ class Nemesis:
             self._checker.on_promoted_by_hand(replica)
             self._fleet.write_directly(replica)
             for member in members if moves_others else ():
-                if member is not replica and member.data.channel and await self._remove_channel(member):
+                if member is not replica and member.data.channel and await remove_channel(member):
                     self._checker.end_claims_about(member)  # On MariaDB, the start of its applier lifts a fence.
                     self._fleet.attach(member, replica)
 
-    async def _remove_channel(self, server: Server) -> bool:
-        """Stop and reset replication; return False if that does not end soon."""
-        stopping = server.spawn(server.channel.stop(receiver=True, applier=True))
-        await asyncio.wait([stopping], timeout=5)
-        if not server.runs or not server.channel.is_stopped:
-            return False
-        server.channel.forget_source()
-        server.channel.configure(None)
-        return True
-
     async def _detach(self, server: Server) -> bool:
         """Remove replication from a server, and make it writable."""
-        if is_detached := await self._remove_channel(server):
+        if is_detached := await remove_channel(server):
             server.variables.assign("read_only", "OFF")
             server.variables.tx_read_only = server.variables.offline_mode = server.variables.source_enabled = False
             server.origin = Origin.PERSON
@@ -513,3 +503,14 @@ class Nemesis:
         )
         is_needed = len(self._cluster.members) < 3 or has_replicas or self._checker.open_recoveries
         return replica.channel.replicates and replica is not self._cluster.rightful and not is_needed
+
+
+async def remove_channel(server: Server) -> bool:
+    """Stop and reset replication; return False if that does not end soon."""
+    stopping = server.spawn(server.channel.stop(receiver=True, applier=True))
+    await asyncio.wait([stopping], timeout=5)
+    if not server.runs or not server.channel.is_stopped:
+        return False
+    server.channel.forget_source()
+    server.channel.configure(None)
+    return True

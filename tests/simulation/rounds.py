@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import grpc
@@ -24,7 +24,7 @@ from tests.simulation.fleet import Fleet
 from tests.simulation.model.differences import RELEASES
 from tests.simulation.model.loop import OWNER, START_S, run_virtually
 from tests.simulation.model.world import World
-from tests.simulation.nemesis import Nemesis
+from tests.simulation.nemesis import Nemesis, remove_channel
 from tests.simulation.processes import Process
 from tests.simulation.promises import kill_any_server
 from tests.simulation.scenario import Scenario
@@ -39,6 +39,8 @@ _MOST_REMEDIES: Final = 16
 _NO_OUTPUT: Final = logging.NullHandler()
 _PLAIN: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message"}
 _UPGRADE: Final = re.compile(r"upgrade (\S+) to version")
+_REMOVE_CHANNEL: Final = re.compile(r"make (\S+) read-only and remove its channel")
+_REMOVE_DELAY: Final = re.compile(r"(\S+) has \S+ in its relay log .*_DELAY = 0")
 _STOP_CLIENTS: Final = re.compile(r"privileged clients (?:that )?write to (\S+),")
 
 Script = Callable[[Fleet], Awaitable[None]]
@@ -190,7 +192,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
             await asyncio.sleep(_REMEDY_S)
             continue
         _stop_clients(fleet, " ".join(remedies))
-        if await _upgrade(fleet, remedies):
+        if await _upgrade(fleet, remedies) or await _remove_channel(fleet, remedies):
             continue
         choices = [
             (commands in tried, place, commands)
@@ -224,6 +226,8 @@ async def _follow_remedies(fleet: Fleet) -> None:
 async def _follow_refusal(fleet: Fleet, line: str) -> bool:
     """Do what the refusal of a command advises; return whether that, or else the repeated command, was accepted."""
     primacy = fleet.workstation
+    if await _apply_relay_log(fleet, primacy.refusal):
+        return await primacy.run(line)
     advised = (command for commands in alternatives(primacy.refusal) for command in commands if command != line)
     advice = next(advised, "")
     if not (advice and _is_sensible(fleet, [advice]) and await primacy.run(advice)):
@@ -252,6 +256,32 @@ async def _upgrade(fleet: Fleet, remedies: Sequence[str]) -> bool:
             await _settle(fleet, _REMEDY_S)
             return True
     return False
+
+
+async def _remove_channel(fleet: Fleet, remedies: Sequence[str]) -> bool:
+    """Make a server read-only and remove its channel by SQL if a remedy asks for that; return whether one was."""
+    for endpoint in _REMOVE_CHANNEL.findall(" ".join(remedies)):
+        server = fleet.world.server_at(InstanceKey.parse(endpoint))
+        if server is not None and server.data.channel is not None and await remove_channel(server):
+            fleet.world.note(f"remove the channel of {server}")
+            server.variables.assign("read_only", "ON")
+            fleet.checker.on_fault()
+            await _settle(fleet, _SETTLE_S)
+            return True
+    return False
+
+
+async def _apply_relay_log(fleet: Fleet, refusal: str) -> bool:
+    """Let a delayed replica apply its relay log now if a refusal has the statements; return whether it had."""
+    named = _REMOVE_DELAY.search(refusal)
+    if named is None or (server := fleet.world.server_at(InstanceKey.parse(named[1]))) is None:
+        return False
+    fleet.world.note(f"remove the delay of {server}")
+    await server.channel.stop(receiver=True, applier=True)
+    server.channel.configure(replace(server.channel.info, delay_s=0))
+    server.channel.start(receiver=False, applier=True)
+    await _settle(fleet, _REMEDY_S)
+    return True
 
 
 def _is_sensible(fleet: Fleet, commands: Sequence[str]) -> bool:

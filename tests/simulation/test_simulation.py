@@ -65,6 +65,17 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(
             5030, Violation.USELESS_REMEDY, id="the applier of a restarted replica waits for acknowledgements"
         ),
+        pytest.param(25046, Violation.USELESS_REMEDY, id="a MariaDB position hides what a replaced primary has sent"),
+        pytest.param(25799, Violation.USELESS_REMEDY, id="a donor has hidden transactions of a former co-primary"),
+        pytest.param(25121, Violation.USELESS_REMEDY, id="a relay log is newer than the reading of the primary"),
+        pytest.param(20252, Violation.USELESS_REMEDY, id="a delay holds back the only copy of lost transactions"),
+        pytest.param(25823, Violation.USELESS_REMEDY, id="a delayed replica has received what an adoption gave up"),
+        pytest.param(20254, Violation.USELESS_REMEDY, id="a restored channel points into another cluster"),
+        pytest.param(23022, Violation.USELESS_REMEDY, id="after a rewind, the donor of a rebuild differs too"),
+        pytest.param(430007, Violation.USELESS_REMEDY, id="replicas are detached beside a pair of co-primaries"),
+        pytest.param(1101168, Violation.USELESS_REMEDY, id="privileged clients write to the server to be adopted"),
+        pytest.param(1004001, Violation.FOREIGN_CHANGE, id="an importing MariaDB primary returns at another address"),
+        pytest.param(1004013, Violation.NEEDLESS_FAILOVER, id="a promotion in doubt is completed later"),
         pytest.param(4355, Violation.USELESS_REMEDY, id="the primary is gone, and only its predecessor is left"),
         pytest.param(4414, Violation.FALSE_NO_LOSS, id="the start of an applier admits privileged clients"),
         pytest.param(4204, Violation.FALSE_HEALTHY, id="a restored former primary skips its own transactions"),

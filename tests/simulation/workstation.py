@@ -68,6 +68,8 @@ def call_of(line: str) -> Call | None:
             return RECOVERY, recovery_pb2.StartRejoinRequest(instance=instance)
         case ["rebuild", instance]:
             return RECOVERY, recovery_pb2.StartRebuildRequest(instance=instance)
+        case ["rebuild", instance, "--from-primary"]:
+            return RECOVERY, recovery_pb2.StartRebuildRequest(instance=instance, primary_donor=True)
         case ["acknowledge", "--rewind", instance, "--reason", _]:
             return DISCOVERY, discovery_pb2.AcknowledgeRewindRequest(instance=instance)
         case ["acknowledge", "--all", "--reason", reason]:
@@ -277,7 +279,7 @@ class Workstation:
     async def remedies(self) -> list[str]:
         """Return what `primacy findings` and `primacy status` advise now, the most severe first.
 
-        The advice of `primacy blockers` counts only if another remedy refers to that command.
+        The advice of `primacy blockers`, or that in a server's error, counts only if another remedy refers to it.
         """
         findings = (await self.call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
         health = await self.call(HEALTH, health_pb2.GetHealthRequest())
@@ -287,6 +289,8 @@ class Workstation:
         remedies: list[str] = []
         for problem in problems:
             remedies += (blocker.unblocks for blocker in blocked if "`primacy blockers`" in problem.remedy)
+            if isinstance(problem, analysis_pb2.Finding) and "that the error names" in problem.remedy:
+                remedies.append(problem.description)
             remedies.append(problem.remedy)
         return list(dict.fromkeys(filter(None, remedies)))
 

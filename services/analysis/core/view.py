@@ -45,6 +45,7 @@ class TopologyView:
         self.instances: dict[InstanceKey, Instance] = {}
         self.clusters: dict[str, Cluster] = {}
         self._replicas: defaultdict[InstanceKey, set[InstanceKey]] = defaultdict(set)
+        self._importers: defaultdict[InstanceKey, set[InstanceKey]] = defaultdict(set)
         self._owners: defaultdict[InstanceKey, set[InstanceKey]] = defaultdict(set)
         """The instances that each additional endpoint leads to."""
         self._members: defaultdict[str, set[InstanceKey]] = defaultdict(set)
@@ -99,6 +100,8 @@ class TopologyView:
             _discard(self._owners, name, key)
         for source in before.sources:
             _discard(self._replicas, source, key)
+        for channel in before.upstreams:
+            _discard(self._importers, channel.source, key)
         return self._reached(before)
 
     def _add(self, instance: Instance) -> set[InstanceKey]:
@@ -108,6 +111,8 @@ class TopologyView:
             self._owners[name].add(instance.key)
         for source in instance.sources:
             self._replicas[source].add(instance.key)
+        for channel in instance.upstreams:
+            self._importers[channel.source].add(instance.key)
         return self._reached(instance)
 
     def _reached(self, instance: Instance) -> set[InstanceKey]:
@@ -123,10 +128,10 @@ class TopologyView:
         return self.instances.get(self.known_as(endpoint))
 
     def guests(self, cluster_id: str) -> list[Instance]:
-        """Return the replicas of the servers of a cluster that belong to another one."""
+        """Return the members of other clusters that replicate or import from the servers of a cluster."""
         members = self._members.get(cluster_id, set())
-        guests = (key for member in members for key in self._replica_keys(member) - members)
-        return [self.instances[key] for key in sorted(guests)]
+        guests = {key for member in members for key in (*self._replica_keys(member), *self._importers.get(member, ()))}
+        return [self.instances[key] for key in sorted(guests - members)]
 
     def direct_replicas(self, source: InstanceKey) -> tuple[Instance, ...]:
         """Return the instances that have `source` as a source, by endpoint, even if their threads are stopped."""
@@ -207,7 +212,7 @@ class ClusterContext:
         disagreements: Instances on which the nodes disagree, with the verdict of each node.
         recoveries: Recoveries of the cluster that have ended, oldest first.
         progress: What the positions of its replicas prove.
-        guests: Replicas of its servers that have several sources and belong to another cluster.
+        guests: Members of other clusters that have one of its servers as a further source, or as an upstream.
         durability: That of its policy; None: none is set.
         usual_wait_count: The number of acknowledgements per commit that the registry remembers.
         allows_older_replicas: Its policy sets `lower_replica_version_allowed`.
@@ -266,9 +271,14 @@ class ClusterView:
         durability = self.context.durability
         return durability is not None and durability.is_strict and never_falls_back(primary.semi_sync)
 
+    @cached_property
+    def rejoin_source(self) -> Instance | None:
+        """The server below which others return: the primary, or else the writable one of two co-primaries."""
+        return self.primary or next((server for server in self.in_order() if server.co_primary and server.leads), None)
+
     def after_upgrade(self, server: Instance, remedy: str) -> str:
         """Return a remedy that makes a server a replica of the primary, preceded by an upgrade if it needs one."""
-        wanted = self.primary.version_numbers if self.primary is not None else ()
+        wanted = self.rejoin_source.version_numbers if self.rejoin_source is not None else ()
         if self.context.allows_older_replicas or not () < server.version_numbers < wanted:
             return remedy
         return f"upgrade {server.key} to version {'.'.join(map(str, wanted))}, that of the primary; then {remedy}"

@@ -244,6 +244,9 @@ async def rebuild(
     cluster: Annotated[
         str, typer.Option("--cluster", metavar="CLUSTER", help="The cluster that a blank server joins.")
     ] = "",
+    from_primary: Annotated[
+        bool, typer.Option("--from-primary", help="Copy from the primary, even if a replica is healthy.")
+    ] = False,
     plan: PlanOption = False,
     full: FullPlanOption = False,
     expect_epoch: ExpectEpochOption = None,
@@ -263,6 +266,7 @@ async def rebuild(
         instance=parse_endpoint(instance),
         owner=requester(),
         cluster=cluster,
+        primary_donor=from_primary,
         validate_only=plan,
         expected_epoch=await expected_epoch(session.suite, cluster or str(parse_instance(instance)), expect_epoch),
     )

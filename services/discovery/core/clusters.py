@@ -111,6 +111,8 @@ def primary_of(members: Sequence[Instance], published: DirectoryEntry | None) ->
     If there are several, the published one takes precedence, then the only one that responds, then the first member of
     a Galera cluster. None = there is none, or it is ambiguous.
     """
+    if published and any(one.co_primary and one.leads for one in members if one.server_uuid == published.server_uuid):
+        return None  # A server without a source beside a pair of co-primaries is a detached replica.
     tops = [
         instance
         for instance in members

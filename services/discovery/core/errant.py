@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from services.discovery.core.replication_graph import Graph
-from services.shared.mysql.extra_transactions import written_alone
+from services.shared.mysql.extra_transactions import logged_alone
 from services.shared.mysql.gtid import (
     GtidFormatError,
     GtidSet,
@@ -60,7 +60,7 @@ def errant_gtids(
     strangers = [str(source.key) for source in sources if source.flavor is not flavor]
     if flavor is None or strangers:
         return Errant(unknown_reason=f"GTIDs of MySQL and MariaDB cannot be compared: {', '.join(strangers)}")
-    if flavor is Flavor.MARIADB and not co_primary and (alone := written_alone(replica, sources)):
+    if flavor is Flavor.MARIADB and not co_primary and (alone := logged_alone(replica, sources)):
         return Errant(alone)
     if any(replica.executed_gtid_set == source.executed_gtid_set for source in sources):
         return NOTHING_ERRANT
@@ -138,7 +138,7 @@ class Comparison:
             return NOTHING_ERRANT
         sources = [self._graph.get(key) for key in keys]
         covered = [source for source in sources if source is not None and _is_covered(instance, source)]
-        if len(covered) == len(sources) and not written_alone(instance, covered):
+        if len(covered) == len(sources) and not logged_alone(instance, covered):
             self._doubtful.discard(instance.key)
             return NOTHING_ERRANT  # True in either order of probes; the usual case.
         self._doubtful.add(instance.key)

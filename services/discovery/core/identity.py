@@ -15,6 +15,7 @@ from services.discovery.core.replica_reports import is_reported_as
 from services.discovery.core.topology import Topology
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
 
 _UNCONFIRMED: Final = frozenset({"replicas", "dump_threads"})
 """Statements without which a source does not know its replicas."""
@@ -36,6 +37,7 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
             _why_not_this_member(topology, probed, homes) if not probed.sources else "",
             _why_not_this_server(topology, probed, homes, (topology.endpoints.server_at(probed),), named_by),
             _why_no_replica(topology, probed, homes, probed.sources),
+            _why_importer(topology, probed),
             _why_no_member(topology, probed, homes),
         )  # fmt: skip
         return next(filter(None, claims), "")
@@ -101,8 +103,28 @@ def _why_no_replica(
         if source is None or not source.server_uuid or source.cluster_id in homes:
             continue
         if not _confirms(source, probed):
-            return f"it claims to replicate from {key}, in another cluster, which does not send it a binary log"
+            claim = f"it claims to replicate from {key}, in another cluster, which does not send it a binary log"
+            return f"{claim}; {_removal(probed)}"
     return ""
+
+
+def _why_importer(topology: Topology, probed: Instance) -> str:
+    """Return why a new server is no replica of its source, but an importing member of another cluster that has moved.
+
+    The identity of a MariaDB server includes its address. Two replicas of one source cannot share a server ID.
+    """
+    if probed.flavor is not Flavor.MARIADB or topology.endpoints.server_at(probed) is not None:
+        return ""
+    importing = (cluster_id for cluster_id, cluster in topology.clusters.items() if cluster.upstreams)
+    for key in sorted(key for cluster_id in importing for key in topology.members(cluster_id)):
+        member = topology.instances[key]
+        if member.server_id == probed.server_id and any(one.source in probed.sources for one in member.upstreams):
+            return f"it has the server ID and the upstream of {key}, a server of another cluster; {_removal(probed)}"
+    return ""
+
+
+def _removal(probed: Instance) -> str:
+    return f"if the channel is left over, make {probed.key} read-only and remove its channel by SQL"
 
 
 def _why_no_member(topology: Topology, probed: Instance, homes: Collection[str]) -> str:

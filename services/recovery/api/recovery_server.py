@@ -197,12 +197,17 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         given = convert_requests.fields_from_request(request, "instance")
         instance, requests = given["instance"], self._app.requests
         if request.validate_only:
-            plan = await requests.plan_rebuild(instance, request.cluster)
+            plan = await requests.plan_rebuild(instance, request.cluster, primary_donor=request.primary_donor)
             return pb.StartRebuildResponse(plan=convert.plan_to_proto(plan))
         expected = convert_requests.precondition_from_request(request)
         with self._noting("StartRebuild", given["owner"], instance=instance):
             recovery = await requests.start_rebuild(
-                instance, request.cluster, given["request_id"], given["owner"], expected
+                instance,
+                request.cluster,
+                given["request_id"],
+                given["owner"],
+                expected,
+                primary_donor=request.primary_donor,
             )
         return pb.StartRebuildResponse(recovery=convert.recovery_to_proto(recovery))
 

@@ -218,6 +218,8 @@ class Requests:
         request_id: str,
         owner: str,
         expected: Precondition = UNCONDITIONAL,
+        *,
+        primary_donor: bool = False,
     ) -> Recovery:
         """Replace the data of a server, and attach it in a cluster (empty: its own); return the registered recovery."""
         known = self._state.records.get(request_id) if request_id else None
@@ -225,7 +227,8 @@ class Requests:
             return known.recovery
         self._node.require_may_act()
         epoch = self._require_epoch(cluster or str(instance), expected.epoch)
-        server, planned = self._instance(instance), await self.plan_rebuild(instance, cluster)
+        server = self._instance(instance)
+        planned = await self.plan_rebuild(instance, cluster, primary_donor=primary_donor)
         if planned.refusal is not None:
             raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
         self._policies.require(server.cluster_id, server.key)
@@ -233,16 +236,20 @@ class Requests:
         recovery = requested_attachment(
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )
-        return await self._start(recovery, epoch)
+        return await self._start(
+            replace(recovery, terms=Terms(primary_donor=True)) if primary_donor else recovery, epoch
+        )
 
-    async def plan_rebuild(self, instance: InstanceKey, cluster: str) -> Plan:
+    async def plan_rebuild(self, instance: InstanceKey, cluster: str, *, primary_donor: bool = False) -> Plan:
         """Return the plan that `start_rebuild` would use; changes nothing."""
         own = self._instance(instance).cluster_id
         cluster_id = self._state.cluster_of(cluster) or own
         if cluster_id != own and own in self._state.primaries:
             raise PlanRefused(str(instance), PlanRefusal.VETO, f"{instance} belongs to another cluster than {cluster}")
         primary = self._state.primaries.get(cluster_id)
-        return await self.plan(instance, RecoveryKind.REBUILD, primary.endpoint if primary else None)
+        situation = await self._refresh(self._instance(instance))
+        situation = replace(situation, kind=RecoveryKind.REBUILD, primary_donor=primary_donor)
+        return await self._plan_attachment(situation, primary.endpoint if primary else None)
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""

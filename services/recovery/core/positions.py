@@ -16,7 +16,7 @@ from functools import cached_property
 from typing import cast
 
 from services.recovery.core import sequences
-from services.recovery.core.operations import StartReplica, dialect_of, sql_of
+from services.recovery.core.operations import StartReplica, StopReplica, dialect_of, sql_of
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import extra_of
@@ -277,12 +277,18 @@ def salvage(replica: Instance, source: InstanceKey) -> tuple[str, ...]:
 
     No other statement may be sent before: a new source, or a restart with `relay_log_recovery`, deletes the relay log.
     """
-    apply = sql_of(sequences.apply_received(replica, source), dialect_of(replica))
+    dialect = dialect_of(replica)
+    apply = sql_of(sequences.apply_received(replica, source), dialect)
     left, channel = unapplied(replica, source), channel_from(replica, source)
-    if channel is not None and StartReplica(channel=channel.name).discards_relay_log(replica):
+    if channel is not None and (channel.sql_delay or StartReplica(channel=channel.name).discards_relay_log(replica)):
         # A change that names the current relay log position keeps the relay log, and so does a start without GTID.
-        position = "RELAY_LOG_FILE = '<Relay_Log_File>', RELAY_LOG_POS = <Relay_Log_Pos>"
-        return (change_channel(dialect_of(replica), channel.name, "MASTER_USE_GTID = no", position), *apply)
+        options = [
+            "MASTER_USE_GTID = no" if dialect.mariadb else f"{dialect.source_word}_AUTO_POSITION = 0",
+            "RELAY_LOG_FILE = '<Relay_Log_File>', RELAY_LOG_POS = <Relay_Log_Pos>",
+        ]
+        options += [f"{dialect.source_word}_DELAY = 0"] if channel.sql_delay else []
+        stop = StopReplica(channel=channel.name).sql(dialect) if channel.sql_delay else ()
+        apply = (*stop, change_channel(dialect, channel.name, *options), *apply)
     if not isinstance(left, MysqlGtidSet) or not left:
         return apply
     wait = f"SELECT WAIT_FOR_EXECUTED_GTID_SET({literal(str(left))})"

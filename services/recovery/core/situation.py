@@ -157,6 +157,7 @@ class Situation:
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
+        primary_donor: A rebuild must copy from the primary.
         rebuild_hook: The hook that copies a server, as steps name it; empty: there is none.
         passed_over: Replicas chosen instead of the most advanced one that did not catch up with it.
         catch_up_timeout: Longest wait for a replica that has changes to apply.
@@ -186,6 +187,7 @@ class Situation:
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
     passed_over: frozenset[InstanceKey] = frozenset()
     extra: ExtraTransactions | None = None
+    primary_donor: bool = False
     rebuild_hook: str = ""
     catch_up_timeout: timedelta = timedelta(seconds=10)
     between: frozenset[InstanceKey] | None = None

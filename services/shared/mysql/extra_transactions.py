@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, parse_gtid_set
 from services.shared.topology.instance import Instance
@@ -24,20 +24,22 @@ def extra_of(former: Instance, present: Instance) -> GtidSet | None:
     return None
 
 
-def written_alone(server: Instance, others: Iterable[Instance]) -> str:
-    """Return the transactions that a MariaDB server wrote itself and none of the others has; empty: none is known.
+def logged_alone(server: Instance, others: Sequence[Instance]) -> str:
+    """Return what a MariaDB server wrote, or has from an earlier writer, and none of the others has; else empty.
 
     A position has only the newest transaction of each domain. As soon as a server has applied a newer one of its
-    source, its position no longer shows what it wrote before; the state of its binary log still does.
+    source, its position no longer shows what it logged before; the state of its binary log still does.
     """
     known_of = [_newest_known(other) for other in others]
+    position, other_ids = server.executed_gtid_set.split(","), {other.server_id for other in others}
     pieces = []
     for (domain, writer), last in _newest_known(server).items():
         known = max(
             (sequences[domain, writer] for sequences in known_of if (domain, writer) in sequences), default=None
         )
+        is_earlier = writer not in other_ids and not any(gtid.startswith(f"{domain}-{writer}-") for gtid in position)
         # A server that has nothing of this writer may have been made from a backup, which keeps no such state.
-        if writer == server.server_id and known is not None and last > known:
+        if (writer == server.server_id or is_earlier) and known is not None and last > known:
             pieces.append(f"{domain}-{writer}-{known + 1}-{last}")
     return ",".join(pieces)
 
@@ -137,10 +139,10 @@ def _extra_positions(former: Instance, present: Instance) -> MariadbGtidSet | No
     if state is None:
         return None
     known = newest_by_server(f"{state.binlog_state},{state.replica_position},{present.executed_gtid_set}")
-    alone = written_alone(former, [present])
-    pieces = [alone] if alone else []
+    pieces = list(filter(None, logged_alone(former, [present]).split(",")))
+    has_own = any(int(piece.split("-")[1]) == former.server_id for piece in pieces)
     for (domain, server), last in newest_by_server(former.executed_gtid_set).items():
-        if alone and server == former.server_id:
+        if has_own and server == former.server_id:
             continue
         if (domain, server) not in known:
             return None  # It never logged anything of that server, or no longer knows.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 from collections.abc import AsyncIterator
 from datetime import timedelta
@@ -19,7 +20,7 @@ from services.shared.topology.convert import key_from_proto
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import is_replicating
+from tests.support.lab.replication import has_received_all, is_replicating
 from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.recovery.lab_world import insert, is_writable, rows
 from tests.support.suite import Suite
@@ -159,6 +160,31 @@ async def test_start_replaces_a_relay_log_that_a_power_cut_has_damaged(flavor: F
             await eventually(lambda: has_rows(r, 1, 2), within=30, message=suite.logs)
             (channel,) = await r.query("SHOW REPLICA STATUS")
             assert channel["SQL_Delay"] == 1
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_refusal_has_the_statements_that_apply_a_delayed_relay_log(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r", flavor=flavor)
+        p, r = fleet
+        await insert(p, 1)
+        await fleet.caught_up()
+        async with Suite(fleet, tmp_path, nodes=1) as suite:
+            await suite.settled(fleet)
+            for line in (f"replication delay {r.endpoint} 1h", f"pause {p.endpoint} --reason test"):
+                assert (result := await run(suite, line)).code == 0, result.err
+            await insert(p, 2)
+            await eventually(partial(has_received_all, r, p), within=30)
+            p.kill()
+
+            refusal = await run(suite, f"replication reset {r.endpoint}")
+
+        advice = re.search(r"first: (STOP .*? SQL_THREAD)", " ".join((refusal.out + refusal.err).split()))
+        assert advice, refusal
+        for statement in advice[1].split("; "):
+            (channel,) = await r.query("SHOW REPLICA STATUS")
+            await r.execute(re.sub(r"<(\w+)>", r"{\1}", statement).format_map(channel))
+        await eventually(lambda: has_rows(r, 1, 2), within=30)
 
 
 async def add_unacknowledged_row(server: LabInstance, source: str) -> None:

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from primacy.consensus.v1 import registry_pb2
 
+from services.discovery.core.clusters import primary_of
 from services.discovery.core.membership import new_cluster_id
 from services.discovery.core.model import Delta, DirectoryEntry, Limits, ProbeDepth, ProbeFailure, Remembered
 from services.discovery.core.topology import Topology
@@ -459,3 +460,11 @@ def test_lone_server_that_gets_a_copy_has_not_rewound() -> None:
     topology = topology_of(running(P, 0, 100, 2, 10))
     topology.apply(result(replace(running(P, 60, 5, 1, 12), executed_gtid_set=f"{uuid('donor')}:1-9"), at_s=60))
     assert topology.instances[P.key].rewind is None
+
+
+def test_detached_replica_beside_a_pair_of_co_primaries_is_not_the_primary() -> None:
+    pair = (instance("p", "q", read_only=False), instance("q", "p"))
+    members = [*(altered(server, co_primary=True) for server in pair), instance("r", read_only=True)]
+    members = [altered(server, reading=altered(server.reading, last_check_valid=True)) for server in members]
+
+    assert primary_of(members, DirectoryEntry("id", "shop", uuid("p"), 1)) is None

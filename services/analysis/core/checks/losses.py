@@ -141,13 +141,14 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
 def _rebuilds_after(rewound: Instance, rewind: Rewind, view: ClusterView) -> str:
     """Return the rebuilds that end a rewind. No finding names them later: GTIDs that are used again look equal."""
     differing = [rewound] if view.cluster.primary not in (None, rewound.key) else []
+    donor = "" if differing else " --from-primary"  # A replica that differs looks like a healthy donor.
     differing = differing or [
         server
         for server in view.in_order()
         if server is not rewound
         if rewind.reused or not rewind.gtid_set or (extra := extra_of(server, rewound)) is None or extra
     ]
-    rebuilds = [f"`primacy rebuild {server.key}`" for server in differing[:_MOST_REBUILDS]]
+    rebuilds = [f"`primacy rebuild {server.key}{donor}`" for server in differing[:_MOST_REBUILDS]]
     rebuilds += ["the same for the other replicas"] if len(differing) > _MOST_REBUILDS else []
     return f", and {', '.join(rebuilds)}, which gives up the rows that differ" if rebuilds else ""
 

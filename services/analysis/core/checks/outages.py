@@ -235,12 +235,13 @@ def unmonitored(view: ClusterView) -> Iterator[Seen]:
                 missing += [key for key in members if key in unread]
         if missing:
             why = unread[missing[0]].reason if missing[0] in unread else "another server is known at that endpoint"
+            first = "remove the cause that the error names; " if why and missing[0] in unread else ""
             yield Seen(
                 server.key,
                 f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"
                 + (f" ({why})" if why else ""),
-                f"if it is your server: `primacy discover {missing[0]}`, or with an address that reaches it, and"
-                " correct its report_host; if it is a tool, add it to discovery.ignore_replicas",
+                f"{first}if it is your server: `primacy discover {missing[0]}`, or with an address that reaches it,"
+                " and correct its report_host; if it is a tool, add it to discovery.ignore_replicas",
             )
 
 
@@ -418,11 +419,12 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
 
 def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
     """Return how a server gets below the primary; a former primary may have sent it transactions that were lost."""
-    extra = extra_of(replica, view.primary) if view.primary else None
-    is_incomparable = view.primary is not None and extra is None and replica.mariadb_gtid_state is not None
+    primary = view.rejoin_source
+    extra = extra_of(replica, primary) if primary else None
+    is_incomparable = primary is not None and extra is None and replica.mariadb_gtid_state is not None
     if is_incomparable or (extra and (upstream is None or not upstream.sources)):
         remedy = f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
-    elif view.primary and (reason := why_cannot_catch_up(replica, view.primary)):
+    elif primary and (reason := why_cannot_catch_up(replica, primary)):
         remedy = f"`primacy rebuild {replica.key}` replaces its data; {reason}"
     else:
         remedy = f"`primacy rejoin {replica.key}`"
@@ -479,7 +481,7 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
 def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, bool]]:
     """Yield the servers that respond, accept no writes and have no source, and whether each is a former primary."""
     former = {recovery.failed_server_uuid for recovery in view.context.recoveries if recovery.failed_server_uuid}
-    if view.primary is None or not view.primary.leads:
+    if view.rejoin_source is None or not view.rejoin_source.leads:
         return
     for instance in view.in_order():
         if instance.key == view.cluster.primary or view.sources[instance.key] or instance.leads:
@@ -491,7 +493,8 @@ def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, boo
 def can_rejoin(view: ClusterView) -> Iterator[Seen]:
     for instance, was_primary in _read_only_without_source(view):
         if was_primary and not view.only_on(instance):  # Errant transactions have their own notice.
-            description = f"it was the primary before {view.cluster.primary} and has not replicated since then"
+            assert view.rejoin_source is not None
+            description = f"it was the primary before {view.rejoin_source.key} and has not replicated since then"
             yield Seen(instance.key, description, _way_back(instance, None, view))
 
 

@@ -94,7 +94,7 @@ def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declara
 def adoption(record: PublishedPrimary, servers: Sequence[Instance], server: Instance) -> Declaration:
     """Make a member the primary. Every other server that acts as a primary is deposed.
 
-    It may be read-only if it has no source and no server takes writes: a failover cannot promote such a member.
+    It may be read-only if it has no source and no other server takes writes: a failover cannot promote such a member.
     """
     if server.server_uuid == record.server_uuid:
         return Declaration((f"{server.key} is already the primary",))
@@ -109,9 +109,9 @@ def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor
     _require_own_data(record, successor)
     if successor.group is not None:
         raise DeclarationRefused(why_never_writable(successor) or f"the group of {successor.key} chooses its primary")
-    if not successor.writable and (successor.sources or any(server.takes_writes for server in servers)):
-        raise DeclarationRefused(f"{successor.key} is not writable; `primacy switchover` or `failover` promotes it")
     others = [server for server in servers if server.server_uuid != successor.server_uuid]
+    if not successor.writable and (successor.sources or any(server.takes_writes for server in others)):
+        raise DeclarationRefused(f"{successor.key} is not writable; `primacy switchover` or `failover` promotes it")
     if (source := _source_among(successor, others)) is not None and not successor.co_primary:
         raise DeclarationRefused(
             f"{successor.key} is writable, but still replicates from {source}:"

@@ -104,7 +104,9 @@ def _recovery(situation: Situation) -> Recovery:
         start_time=situation.now,
         successor=situation.target if is_former else None,
         extra=situation.extra,
-        terms=Terms(situation.target, situation.any_target, situation.start_replication),
+        terms=Terms(
+            situation.target, situation.any_target, situation.start_replication, primary_donor=situation.primary_donor
+        ),
     )
 
 

@@ -103,6 +103,7 @@ class Terms:
     reason: str = ""
     skip_hooks: bool = False
     standby: str = ""
+    primary_donor: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,9 +48,14 @@ def rebuild(run: Run) -> Procedure[None]:
         raise Abort(f"{abort}; {state}`primacy rebuild {server}` copies it again") from None
 
 
+def _plan_of(run: Run) -> Plan:
+    return plan_rebuild(run.situation(target=run.recovery.successor, rebuild_hook=run.rebuild_hook))
+
+
 def _export_and_copy(run: Run) -> Procedure[None]:
-    situation = run.situation(target=run.recovery.successor, rebuild_hook=run.rebuild_hook)
-    *preparations, copy = run.decide(plan_rebuild(situation)).steps
+    if _plan_of(run).refusal is PlanRefusal.QUARANTINED:  # Its relay log may be newer than the primary's reading.
+        yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
+    *preparations, copy = run.decide(_plan_of(run)).steps
     for step in preparations:
         yield from require(step)
 
@@ -171,6 +176,8 @@ def _commits_wait(primary: Instance, situation: Situation) -> bool:
 
 def _donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:
     """Return the healthy replicas with all of the primary's data, near ones first, and then the primary."""
+    if situation.primary_donor:
+        return [primary]
     replicas = [
         replica
         for replica in situation.snapshot.direct_replicas(primary.key)

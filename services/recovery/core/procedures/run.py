@@ -157,6 +157,7 @@ class Run:
             "target": terms.successor,
             "any_target": terms.choose_successor,
             "start_replication": terms.start_replication,
+            "primary_donor": terms.primary_donor,
             "catch_up_timeout": self.drain_timeout,
             "automatic": recovery.started_by == AUTOMATIC,
             "fence": self.fence,
