@@ -22,7 +22,7 @@ from tests.support.operator import Operator
 from tests.support.suite import Suite
 
 _IDS_PER_WRITER: Final = 1_000_000
-_PAUSE_S: Final = 0.01
+_PAUSE_S: Final = 0.02
 _WARM_WRITES: Final = 50
 
 
@@ -43,8 +43,13 @@ async def _run(lab: Lab, directory: Path, flavor: Flavor) -> dict[str, float]:
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     p, a, source = fleet
     await make_outside_source(source, [p, a])
-    async with Suite(fleet, directory, seeds=[p.endpoint, a.endpoint], default_timers=True) as suite:
-        account, operator = source.credentials.replication, Operator(suite, fleet)
+    account = source.credentials.replication
+    settings = {
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
+    }
+    async with Suite(fleet, directory, seeds=[p.endpoint, a.endpoint], settings=settings, default_timers=True) as suite:
+        operator = Operator(suite, fleet)
         (directory / f"upstream-{account.user}").write_text(account.password)
         await suite.leader()
         await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)

@@ -66,3 +66,13 @@ def test_a_binlog_server_feeds_its_readers_for_its_source_and_a_ring_of_them_has
     view.change(TopologyDelta(changed_instances=instances))
     assert view.fed_by(top) == (plain, relay, far, top)
     assert view.fed_by(plain) == (below,)
+
+
+def test_a_primary_is_a_guest_of_the_cluster_from_which_it_imports() -> None:
+    view, source = TopologyView(), Instance(KEYS[0], cluster_id="c1")
+    importer = Instance(KEYS[1], cluster_id="c2", upstreams=(ReplicationChannel(source.key),))
+    view.change(TopologyDelta(changed_instances=(source, importer)))
+    assert view.guests("c1") == [importer]
+
+    view.change(TopologyDelta(removed_instances=(importer.key,)))
+    assert not view.guests("c1")
