@@ -31,13 +31,14 @@ def logged_alone(server: Instance, others: Sequence[Instance]) -> str:
     source, its position no longer shows what it logged before; the state of its binary log still does.
     """
     known_of = [_newest_known(other) for other in others]
-    position, other_ids = server.executed_gtid_set.split(","), {other.server_id for other in others}
+    logged, other_ids = _newest_known(server), {other.server_id for other in others}
+    last_writers = dict(newest_by_server(server.executed_gtid_set).keys()) if logged else {}
     pieces = []
-    for (domain, writer), last in _newest_known(server).items():
+    for (domain, writer), last in logged.items():
         known = max(
             (sequences[domain, writer] for sequences in known_of if (domain, writer) in sequences), default=None
         )
-        is_earlier = writer not in other_ids and not any(gtid.startswith(f"{domain}-{writer}-") for gtid in position)
+        is_earlier = writer not in other_ids and last_writers.get(domain, writer) != writer
         # A server that has nothing of this writer may have been made from a backup, which keeps no such state.
         if (writer == server.server_id or is_earlier) and known is not None and last > known:
             pieces.append(f"{domain}-{writer}-{known + 1}-{last}")

@@ -124,15 +124,19 @@ def _split(server: InstanceKey) -> str:
 def _of_loss(policy: Policy, action: Action, scope: str) -> str:
     """Return how an operator accepts the loss for which a failover is refused."""
     start, is_strict = f"start {action.server} with its data", policy.durability and policy.durability.is_strict
-    if action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
-        accept = f"failover {action.server}"
-    elif is_strict or policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
+    warning = ""
+    if is_strict or policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
         option = "--durability async" if is_strict else "--loss availability-first"
+        if policy.fence_required and not is_strict:  # No policy may have both.
+            option += " --no-fence"
+            warning = f", and promotes without a fence: first make sure that {action.server} takes no writes"
         accept = f"policy set {scope} {option} --reason WHY"
+    elif action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
+        accept = f"failover {action.server}"
     else:
         start = f"start {action.server} or its silent replicas"
         accept = f"{'recover' if action.is_reported else 'failover'} {action.server}"
-    return f"{start}; or `primacy {accept}` gives up what no replica has"
+    return f"{start}; or `primacy {accept}` gives up what no replica has{warning}"
 
 
 def _of_other_writer(members: Members, action: Action) -> str:
