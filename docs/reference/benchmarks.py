@@ -123,7 +123,7 @@ def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
     yield (
         "- Under strict durability, the outage lasts until a replica has logged in to the new primary.\n"
         "- A host that vanishes is waited for: the [failure timeout](analysis.md#the-failure-timeout) begins with the"
-        " first missed probe, up to a second after the fault.\n"
+        " first missed probe, up to a second after the fault, or a sixth of a timeout below 6 s.\n"
         "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
         " than 0.5 GB; for larger ones, see [the agent](#the-agent)."
     )
@@ -153,7 +153,8 @@ def _round_trips(lines: Sequence[Line]) -> Iterable[str]:
     yield (
         "Between distant sites, the outage consists of round trips. [The simulator](simulator.md) counts those that"
         " follow one another, and a test holds them to a budget. Multiply a count by the round-trip time between your"
-        " sites to estimate what distance adds. Under strict durability, add about ten for the login of a real replica."
+        " sites to estimate what distance adds. Under strict durability, add about 15: the login of a real replica"
+        " takes nearly 20, most of them for queries that it sends one by one."
     )
     yield _table(
         ("durability", *_FLAVORS.values()),

@@ -477,7 +477,10 @@ class Poller:
         if answered and not primary:
             self._schedule.note_begin(key, result.started_ns)
         chance = random_fraction()
-        self._schedule.after_probe(key, result.finished_ns, answered=answered, chance=chance, primary=primary)
+        timeout = self._topology.failure_timeout(key) if primary else None
+        self._schedule.after_probe(
+            key, result.finished_ns, answered=answered, chance=chance, primary=primary, failure_timeout=timeout
+        )
         self._wake_if_due()
 
     def _should_track(self, result: ProbeResult) -> bool:

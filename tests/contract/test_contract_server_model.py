@@ -115,6 +115,12 @@ async def test_shutdown_acknowledges(servers: RealServers) -> None:
     await check_difference(servers, "shutdown_acknowledges", *WAITING_COMMIT, *restart("a", Event.SHUT_DOWN))
 
 
+async def test_source_changes_while_the_applier_runs(servers: RealServers) -> None:
+    change = change_source("b").of_receiver()
+    moving = send("c", change, op.StopReplica(IO), change, op.StartReplica())
+    await check_difference(servers, "keeps_relay_log", *CLUSTER, *moving, Write("a", 2))
+
+
 async def test_keeps_relay_log(servers: RealServers) -> None:
     await check_difference(
         servers,

@@ -184,6 +184,11 @@ class ModelSession(port.Session):
                 return replace(server.variables)
             case Ahead.WAITING_APPLIERS:
                 return server.channel.waits_for_rest
+            case Ahead.HALF_TRANSACTION:
+                return server.channel.has_half
+            case Ahead.LOCK_OUT:
+                is_bound = self._link is None or self._link.read_only
+                return is_bound or server.variables.tx_read_only or server.variables.applier_admits
             case Ahead.READ_LOCK | Ahead.TABLE_LOCKS:
                 return server.holders(Lock.GLOBAL_READ if reading is Ahead.READ_LOCK else None)
             case _:
@@ -340,6 +345,9 @@ class ModelSession(port.Session):
         }
         return [name for name, is_on in values.items() if is_on]
 
+    def is_known_to_admit(self) -> bool:
+        return not self._answers.pop(Ahead.LOCK_OUT, True)
+
     def wrote_since_start(self) -> bool | None:
         return self._look(lambda server: server.has_written)
 
@@ -403,7 +411,7 @@ class ModelSession(port.Session):
         return self._look(lambda server: server.channel.waits_for_rest)
 
     def has_half_transaction(self) -> bool:
-        raise NotImplementedError("the model has no replication without GTIDs")
+        return bool(self._read(Ahead.HALF_TRANSACTION))
 
     def has_read_all(self, channel: str) -> bool:
         raise NotImplementedError("the model has no replication without GTIDs")

@@ -8,6 +8,7 @@ from typing import Final
 
 import pytest
 
+from services.recovery.core.cluster.decision import Row
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet
@@ -27,11 +28,11 @@ ALL: Final = tuple(Link)
     ("flavor", "durability", "links", "budget"),
     [
         (Flavor.MYSQL, "semi-sync", ALL, 10),
-        (Flavor.MYSQL, "strict", ALL, 19),
-        (Flavor.MYSQL, "strict", [Link.SERVERS], 12),
+        (Flavor.MYSQL, "strict", ALL, 18),
+        (Flavor.MYSQL, "strict", [Link.SERVERS], 11),
         (Flavor.MYSQL, "strict", [Link.NODES], 1),
         (Flavor.MYSQL, "strict", [Link.RAFT], 3),
-        (Flavor.MARIADB, "strict", ALL, 22),
+        (Flavor.MARIADB, "strict", ALL, 20),
     ],
 )
 def test_round_trips_stay_within_their_budget(flavor: Flavor, durability: str, links: list[Link], budget: int) -> None:
@@ -47,6 +48,38 @@ def test_primary_behind_a_forwarder_is_replaced_without_the_failure_timeout(flav
         assert await outage_s(fleet) < 0.5
 
     run(script, THREE, flavor=flavor)
+
+
+def test_failover_is_not_decided_again_while_it_is_registered() -> None:
+    async def script(fleet: Fleet) -> None:
+        (app,) = (node.recovery.app for node in fleet.nodes if node.recovery and node.recovery.app.node.may_act)
+        fleet.world.added_delays_s = {Link.RAFT: 0.1}
+        fleet.clusters[0].members[0].kill()
+        outage = asyncio.create_task(outage_s(fleet))
+        await asyncio.sleep(0.05)
+        count = app.decisions.row_counts[Row.FAILED]
+        app.consider()
+        await asyncio.sleep(0.1)
+        assert app.decisions.row_counts[Row.FAILED] == count > 0
+        await outage
+
+    run(script, THREE)
+
+
+def test_leader_that_cannot_register_a_failover_reports_the_blocker() -> None:
+    async def script(fleet: Fleet) -> None:
+        (leader,) = (node for node in fleet.nodes if node.recovery and node.recovery.app.node.may_act)
+        assert leader.recovery is not None
+        fleet.world.added_delays_s = {Link.RAFT: 0.1}
+        fleet.clusters[0].members[0].kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(0.05)
+        first, second, _ = (node.host for node in sorted(fleet.nodes, key=lambda node: node is leader))
+        with fleet.world.cut(first), fleet.world.cut(second):
+            await asyncio.sleep(10)
+            assert leader.recovery.app.blocked("")
+
+    run(script, THREE)
 
 
 async def _kill_primary_and_hang_replica(fleet: Fleet) -> asyncio.Task[float]:
@@ -78,15 +111,15 @@ def test_replica_that_hangs_is_waited_for_if_the_failover_needs_it() -> None:
     run(script, THREE, STRICT)
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-def test_vanished_strict_primary_is_replaced_soon_after_a_short_failure_timeout(flavor: Flavor) -> None:
+@pytest.mark.parametrize(("flavor", "after_s"), [(Flavor.MYSQL, 1.0), (Flavor.MYSQL, 1.5), (Flavor.MARIADB, 1.25)])
+def test_vanished_strict_primary_is_replaced_soon_after_a_short_failure_timeout(flavor: Flavor, after_s: float) -> None:
     async def script(fleet: Fleet) -> None:
         members = fleet.clusters[0].members
         for member in members:
             member.variables.net_timeout_s = 9  # What a reconciliation sets on a stock server.
-        await asyncio.sleep(1)
+        await asyncio.sleep(after_s)
         with fleet.world.cut(members[0].host):
-            assert await outage_s(fleet) < 3
+            assert await outage_s(fleet) < 2.6  # The timeout, one interval of the probes, and the fence.
 
     run(script, THREE, f"{STRICT} --failure-timeout 2s", flavor)
 

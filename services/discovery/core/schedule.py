@@ -23,6 +23,7 @@ from typing import Final
 
 from services.discovery.core.model import PoolState, ProbeFailure
 from services.discovery.core.topology import Topology
+from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
@@ -45,6 +46,7 @@ _MANY: Final = 1000
 MOST_PRIMARIES_PER_S: Final = 300
 """Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
 primary is detected by its closed connections, so this delays only the detection of one that hangs."""
+_DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
 _FEW: Final = 50
 """Minimum fleet size for this calculation, because a single late probe would weigh too much in a smaller fleet."""
 
@@ -115,7 +117,14 @@ class Schedule:
         heapq.heappush(self._heaps[key in self._primaries], (due_ns, key))
 
     def after_probe(
-        self, key: InstanceKey, now_ns: int, *, answered: bool, chance: float, primary: bool = False
+        self,
+        key: InstanceKey,
+        now_ns: int,
+        *,
+        answered: bool,
+        chance: float,
+        primary: bool = False,
+        failure_timeout: timedelta | None = None,
     ) -> None:
         """Schedule the next probe of an instance after a probe.
 
@@ -124,6 +133,7 @@ class Schedule:
             answered: Whether it succeeded.
             chance: A uniform random number in 0..1, for the jitter.
             primary: Whether it accepted writes when it was last read.
+            failure_timeout: That of a primary, by its policy.
         """
         failures = 0 if answered else self._failures.get(key, 0) + 1
         self._failures[key] = failures
@@ -131,11 +141,16 @@ class Schedule:
         wait_ns = self._wait_ns(failures)
         if primary:
             shared_ns = len(self._primaries) * _NS // MOST_PRIMARIES_PER_S
-            wait_ns = min(wait_ns, max(self._pace.primary_poll_ns, shared_ns))
+            wait_ns = min(wait_ns, max(self._primary_poll_ns(failure_timeout if answered else None), shared_ns))
         if answered and self._starting and len(self._due_ns) > _MANY:
             wait_ns *= LONGEST_STRETCH
         self._pause_ns[key] = int(wait_ns * (1 + self._pace.jitter * (2 * chance - 1)))
         self.at(key, now_ns + self._pause_ns[key])
+
+    def _primary_poll_ns(self, failure_timeout: timedelta | None) -> float:
+        """Return the interval for a primary. It adds to the failure timeout, so it shrinks in proportion to that."""
+        share = 1.0 if failure_timeout is None else min(failure_timeout / _DEFAULT_FAILURE_TIMEOUT, 1.0)
+        return self._pace.primary_poll_ns * share
 
     def _wait_ns(self, failures: int) -> float:
         if failures == 0:

@@ -43,7 +43,7 @@ from services.discovery.core.observe import with_membership
 from services.discovery.core.replication_graph import Graph, Roles, edges
 from services.discovery.core.rewinds import may_have_rewound, rewind_of
 from services.discovery.core.suspicion import is_over
-from services.shared.registry.items import FLEET, Registry
+from services.shared.registry.items import FLEET, Registry, scopes_of
 from services.shared.topology.instance import Instance, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
@@ -376,6 +376,14 @@ class Topology:
     def missing_primaries(self) -> Mapping[InstanceKey, str]:
         """Return the endpoints and server UUIDs of published primaries that this node has never read."""
         return self._membership.missing_primaries()
+
+    def failure_timeout(self, key: InstanceKey) -> timedelta | None:
+        """Return the failure timeout that a policy sets for a known instance. Cheaper than its whole policy."""
+        instance, policies = self.instances.get(key), self._annotations.registry.policies
+        for scope in scopes_of(instance.cluster_id, key) if instance is not None and policies else ():
+            if scope in policies and policies[scope].HasField("failure_timeout"):
+                return policies[scope].failure_timeout.ToTimedelta()
+        return None
 
     def is_healthy(self, cluster_id: str) -> bool:
         """Return whether nothing in a cluster needs attention: see `clusters.is_healthy`."""

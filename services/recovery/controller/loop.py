@@ -201,9 +201,13 @@ class RecoveryApp:
         return is_due and self.node.may_act and self._carry_out(cluster_id, decision)
 
     def _step(self, cluster_id: str) -> list[Wait]:
-        """Decide about a cluster, and act if this node may. While no slot is free, no failover is even planned."""
+        """Decide about a cluster, and act if this node may.
+
+        No failover is even planned while no slot is free, or while one is being registered: a dry run would delay it.
+        """
         may_act = self._state.ready and self.node.may_act
-        if may_act and self.decisions.has_findings(cluster_id) and not self._may_begin(cluster_id):
+        is_urgent = may_act and self.decisions.has_findings(cluster_id)
+        if is_urgent and (not self._may_begin(cluster_id) or self._recoveries.is_registering_failover(cluster_id)):
             self._urgent[cluster_id] = None
             return []
         decision = self.decisions.decide(cluster_id)
@@ -329,7 +333,7 @@ class RecoveryApp:
             cluster: Only this one: its id or exact alias; empty = all.
         """
         cluster_id, decisions = self._state.cluster_of(cluster), self.decisions
-        due = (key for key in decisions.unsettled() if key not in self._urgent)
+        due = (key for key in decisions.unsettled() if key not in self._urgent or not self.node.may_act)
         waits = decisions.dated((wait for key in due for wait in decisions.decide(key).waits), utc_now())
         return decisions.with_gates([wait for wait in waits if cluster_id in ("", wait.blocked.cluster_id)])
 

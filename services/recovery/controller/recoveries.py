@@ -80,6 +80,7 @@ class Recoveries:
         self._resting: set[str] = set()
         self._housekeeping: set[str] = set()
         """Clusters whose work is short, was not requested, and keeps the primary."""
+        self._registering: dict[str, RecoveryKind] = {}
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
         self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
@@ -102,6 +103,9 @@ class Recoveries:
     @property
     def clusters(self) -> Collection[str]:
         return self._working.keys()
+
+    def is_registering_failover(self, cluster_id: str) -> bool:
+        return cluster_id in self._registering and self._registering[cluster_id].counts_as_promotion
 
     def start(
         self, cluster_id: str, work: Work, reply: asyncio.Future[Any] | None = None, *, even_if_resting: bool = False
@@ -251,12 +255,15 @@ class Recoveries:
         policy = policy_lines(self._node.policies.policy(recovery.cluster_id))
         runner = self._runner(replace(recovery, fencing_token=guard.token, policy=policy), guard)
         registry = self._node.state.registry
+        self._registering[recovery.cluster_id] = recovery.kind
         try:
             actions = await runner.register(block_period, registry.policy_revision, notes)
         except RecoveryForbidden as forbidden:
             if recovery.started_by == AUTOMATIC:  # A repeated request starts it again.
                 self._forbidden[recovery.cluster_id, recovery.failed] = registry, utc_now(), forbidden
             raise
+        finally:
+            del self._registering[recovery.cluster_id]
         if registered is not None and not registered.done():
             registered.set_result(runner.recovery)
         await self._finish(runner, actions)

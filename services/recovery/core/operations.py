@@ -493,6 +493,10 @@ class ChangeSource(Operation, frozen=True):
         config = replace(self.config, heartbeat_period=like.heartbeat_period, tls=like.tls, settings=settings)
         return altered(self, config=replace(config, user=user or None, password=""))
 
+    def of_receiver(self) -> Self:
+        """Return a re-point by GTID in the form that MySQL accepts while the applier runs; the relay log then stays."""
+        return altered(self, config=replace(self.config, keep_position=True))
+
     def via(self, endpoint: InstanceKey) -> Self:
         """Return the same operation with another endpoint of its source."""
         return altered(self, config=replace(self.config, source=endpoint))

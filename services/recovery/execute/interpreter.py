@@ -148,7 +148,7 @@ def _repoint(work: AnyWork, stop: StopReplica, repoint: ChangeSource, start: Sta
         channel = channel_named(work.read(), name)
         if channel is None or not channel.gtid_positioning:  # The positioning changes only while both are stopped.
             raise
-        _change_receiver(work, name, ChangeSource(replace(repoint.config, keep_position=True)))
+        _change_receiver(work, name, repoint.of_receiver())
         return
     with work.attempt(repoint, start):
         _send(work, repoint)

@@ -34,7 +34,7 @@ from services.shared.topology.key import InstanceKey
 _EVENTS_S: Final = 0.1
 """Time for scheduled events before applications are told of the new primary; an application can have thousands."""
 _LATER_EVENTS_S: Final = 10.0
-_BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_LOCKS)
+_BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_LOCKS, Ahead.LOCK_OUT)
 _AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT)
 
 

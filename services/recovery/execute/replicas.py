@@ -53,11 +53,13 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
     switches = (Ahead.SEMI_SYNC,) if work.command.step.operations_of(SetSemiSync) else ()
-    work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS)
+    obstacles = (Ahead.HALF_TRANSACTION, Ahead.READ_LOCK) if work.session.dialect.names_transactions else ()
+    work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS, *obstacles)
     state = work.session.read_settings(work.read())
     before, channel = channel_from(state, source), channel_from(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
+    keeps_applier = _can_keep_applier(work, state, source)
     set_replica_side(work, state)
     planned = tuple(
         operation
@@ -72,6 +74,8 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
                 return work.failed(f"its channel from {source} is not the one of the plan", planned)
             case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
                 _repoint_from_promotion_position(work, stop, change.keeping(state), start)
+            case (StopReplica(), ChangeSource() as change, StartReplica() as start) if keeps_applier:
+                interpret(work, (change.of_receiver(), start), state)
             case (StopReplica(), ChangeSource(), StartReplica()):
                 _apply_relay_log(work, state)
                 interpret(work, planned, state)
@@ -82,6 +86,21 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
             _end_blockers(work)
         return work.later(failed)
     return await_connected(work, successor, channel or before)
+
+
+def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey) -> bool:
+    """Return whether a frozen replica needs no stop of its applier: its relay log has nothing that must be deleted.
+
+    MySQL 8.4 needs about 60 ms to start a parallel applier, and the IO thread does not complete its login meanwhile.
+    MariaDB changes a source only while both threads are stopped.
+    """
+    channel = channel_from(replica, source)
+    if channel is None or not channel.gtid_positioning or not work.session.dialect.names_transactions:
+        return False
+    is_frozen = channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.ON
+    if not is_frozen or not applied_all(replica, source):
+        return False
+    return not work.session.has_half_transaction() and not work.session.is_locked()
 
 
 def _end_blockers(work: Work[ApplierCommand]) -> None:

@@ -69,6 +69,8 @@ class Ahead(enum.Enum):
     SEMI_SYNC = "read_semi_sync"
     REFUSING_VARIABLES = "refusing_variables"
     WAITING_APPLIERS = "waiting_appliers"
+    HALF_TRANSACTION = "has_half_transaction"
+    LOCK_OUT = "is_known_to_admit"
     ROW_LOCKERS = "row_lockers"
     READ_LOCK = "is_locked, lock_holders"
     TABLE_LOCKS = "is_locked, lock_holders with tables"
@@ -523,6 +525,10 @@ class Session(ABC):
     @abstractmethod
     def refusing_variables(self) -> list[str]:
         """Return the variables that are on and refuse the writes of applications."""
+
+    @abstractmethod
+    def is_known_to_admit(self) -> bool:
+        """MariaDB: return whether a reading in advance shows that `AdmitWrites` would change nothing; sends nothing."""
 
     @abstractmethod
     def wrote_since_start(self) -> bool | None:

@@ -181,7 +181,7 @@ class Work(Generic[CommandT_co]):
         """
         if isinstance(operation, ChangeSource) and not isinstance(operation, ConnectUpstream):
             operation = operation.via(self.endpoint_of(operation.config.source))
-            then_read = (*then_read, Ahead.START_ACCOUNT)
+            then_read = (*then_read, Ahead.START_ACCOUNT, Ahead.LOCK_OUT)
         if isinstance(operation, SetReadLock):
             self.session.has_state = True
         match operation:
@@ -247,9 +247,10 @@ class Work(Generic[CommandT_co]):
                 self.session.keeps_clients_out = True
 
     def admit(self, bound: timedelta) -> None:
-        """Send `AdmitWrites` to a MariaDB server."""
+        """Send `AdmitWrites` to a MariaDB server, unless it is known to be needless."""
         if self.session.dialect.mariadb:
-            self.session.send(AdmitWrites(), self.guard, bound)
+            if not self.session.is_known_to_admit():
+                self.session.send(AdmitWrites(), self.guard, bound)
             self.session.keeps_clients_out = False
 
     def limit_lock_waits(self, timeout: timedelta) -> None:

@@ -38,7 +38,7 @@ class ChannelConfig:
     Attributes:
         name: Name of the channel; empty = the default channel.
         position: Position in the source's binary log at which to continue; None: the replica uses GTID positioning.
-        keep_position: The source is the same server under another name: do not change the position.
+        keep_position: Name no positioning: the source is the same server under another name, or GTIDs stay in use.
         heartbeat_period: Must be given to be kept: a change of host or port resets it to half of `replica_net_timeout`.
         sql_delay: Delay of the applier, whole seconds.
         get_public_key: Request the source's RSA key, which `caching_sha2_password` needs without TLS (MySQL).

@@ -105,9 +105,13 @@ The server continues it without a client, so it outlasts a recovery, a change of
 It kills the sessions that wait for the lock: they would use up all connections, and write when the lock ends.
 """
 
+_IS_LOCKED_OUT: Final = f"@@GLOBAL.tx_read_only OR @@GLOBAL.init_slave <=> {_INIT_APPLIER}"
+SELECT_LOCK_OUT: Final = f"SELECT @@SESSION.tx_read_only OR {_IS_LOCKED_OUT} AS locked_out"
+"""Reads whether `ADMIT` would have an effect."""
+
 ADMIT: Final = (
     f"{_BEGIN} SET SESSION tx_read_only = OFF;"
-    f" IF @@GLOBAL.tx_read_only OR @@GLOBAL.init_slave = {_INIT_APPLIER} THEN"
+    f" IF {_IS_LOCKED_OUT} THEN"
     " IF @@GLOBAL.tx_read_only THEN SET GLOBAL tx_read_only = OFF; END IF;"
     f" SET GLOBAL init_slave = IF(@@GLOBAL.init_slave = {_INIT_APPLIER}, '', @@GLOBAL.init_slave);"
     f" {_END_SESSIONS}; KILL COALESCE({LOCK_KEEPER}, 0); END IF; END"

@@ -11,6 +11,7 @@ from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.model.step import StepState
 from services.recovery.core.procedures.repoint import repoint_step
 from services.shared.topology.server import Flavor
+from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
@@ -96,3 +97,35 @@ async def test_repoint_changes_nothing_but_the_source(lab: Lab, topology: str, f
             assert "3.5" in str(before), "the channel was not configured"
     finally:
         executor.stop()
+
+
+@pytest.mark.mysql
+async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1 r2 r3")
+    await configure(fleet)
+    await fleet["r2"].execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO GTID_ONLY = 0", "START REPLICA")
+    await fleet["p"].execute(*["FLUSH LOCAL BINARY LOGS"] * 3, "CREATE DATABASE last")
+    await fleet.caught_up()
+    appliers = "SELECT THREAD_ID FROM performance_schema.replication_applier_status_by_worker"
+    executor, failed = executor_for(fleet, PATIENT), key_of(fleet["p"])
+    try:
+        snapshot = await snapshot_of(executor, tuple(fleet))
+        for replica in fleet.replicas[1:]:
+            await replica.execute("STOP REPLICA IO_THREAD")
+            before, known = (await shown(replica), await replica.query(appliers)), snapshot.instances[key_of(replica)]
+            step = repoint_step(known, failed, key_of(fleet["r1"]), successor=failed)
+            command = ApplierCommand(step, replace(RECOVERY, failed=failed), known)
+            result = await executor.execute(command, FakeLease(7).guard())
+            assert result.done, result
+            assert (await shown(replica), await replica.query(appliers)) == before
+    finally:
+        executor.stop()
+
+    async def has_left_the_former_log() -> bool:  # A position in that log would look like progress in the new one.
+        (status,) = await fleet["r2"].query("SHOW REPLICA STATUS")
+        return bool(status["Relay_Source_Log_File"] == status["Source_Log_File"])
+
+    await eventually(has_left_the_former_log, within=30)
+    await fleet["p"].execute("CREATE DATABASE later")
+    await fleet.caught_up()
+    await eventually(has_left_the_former_log, within=30)

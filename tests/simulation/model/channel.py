@@ -94,10 +94,11 @@ class Channel:
 
     def forget_position(self) -> None:
         """Clear what a change of the source clears; the last error of the receiver and `received` stay."""
-        self.executed_position = self.contact_s = None
-        self.sql_errno = self.heartbeat_count = 0
-        self.is_new = True
-        self.discard_relay_log()
+        self.read_position = self.executed_position = self.contact_s = None
+        self.heartbeat_count, self.is_new = 0, True
+        if self.sql_state is ThreadState.OFF:
+            self.sql_errno = 0
+            self.discard_relay_log()
 
     def start(self, *, receiver: bool, applier: bool) -> None:
         server = self._server

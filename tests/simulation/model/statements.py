@@ -126,7 +126,9 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
         case op.StopReplica(threads=threads):
             await channel.stop(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
         case op.ChangeSource(config=config):
-            _require_stopped(server)
+            is_of_receiver = config.keep_position and config.sql_delay is None and server.release.keeps_relay_log
+            if not is_of_receiver or channel.io_state is not ThreadState.OFF:
+                _require_stopped(server)
             default_heartbeat_s = server.variables.net_timeout_s / 2
             info = info or ChannelInfo(config.source, default_heartbeat_s, server.release.retry_count)
             retry = config.connect_retry or (config.settings.connect_retry if config.settings else None)

@@ -27,7 +27,7 @@ from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.connect import Answer, ConnectionSettings, MysqlConnection, rows_of
 from services.shared.mysql.dialect import MASK, Dialect, Statement
 from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlError, ServerTimeout, StatementFailed
-from services.shared.mysql.read_only import read_only_of
+from services.shared.mysql.read_only import SELECT_LOCK_OUT, read_only_of
 from services.shared.mysql.results import Row
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -126,6 +126,10 @@ class SqlSession(Session):
 
     def discard_answers(self) -> None:
         self._answers = {}
+
+    def is_known_to_admit(self) -> bool:
+        answer = self._answers.pop(SELECT_LOCK_OUT, ())
+        return not isinstance(answer, MysqlError) and any(row.get("locked_out") == 0 for row in answer)
 
     def _round_trip(self, statements: Sequence[str], timeout: timedelta, ahead: Sequence[str] = ()) -> list[Answer]:
         """Return the answers to statements, and keep those to the readings behind them if they are complete."""

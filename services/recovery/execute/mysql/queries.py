@@ -46,6 +46,7 @@ from services.shared.mysql.read_only import (
     BINDS_ADMINISTRATORS,
     HAS_REFUSED_WRITES,
     LOCK_KEEPER,
+    SELECT_LOCK_OUT,
     exempting_privilege,
     read_only_of,
     tx_read_only_of,
@@ -98,12 +99,16 @@ def statements_of(session: SqlSession, reading: Ahead) -> Sequence[str]:
             return (_LOCK_PROBE.format(table=_NOT_TRANSACTIONAL) if dialect.mariadb else _LOCK_HOLDERS,)
         case Ahead.TABLE_LOCKS:
             return *statements_of(session, Ahead.READ_LOCK), _TABLES_IN_USE if dialect.mariadb else _TABLE_LOCKERS
+        case Ahead.LOCK_OUT:
+            return (SELECT_LOCK_OUT,) if dialect.mariadb else ()
         case _ if dialect.mariadb:  # It needs none of the others.
             return ()
         case Ahead.SETTINGS:
             return SELECT_CONNECTIONS, SELECT_APPLIERS, select_filters(dialect)
         case Ahead.WAITING_APPLIERS:
             return (_WAITING_APPLIERS if dialect.names_transactions else _COORDINATORS,)
+        case Ahead.HALF_TRANSACTION:
+            return (_HALVES,)
         case Ahead.STORED_ACCOUNT:
             return (_STORED + literal(""),)
         case Ahead.START_ACCOUNT:
