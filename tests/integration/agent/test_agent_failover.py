@@ -54,7 +54,7 @@ class World:
 
     @property
     def log_file(self) -> Path:
-        return max(self.primary.data.glob("binlog.0*"))
+        return max(self.primary.data.glob("binlog.0*[0-9]"))  # MariaDB 11 keeps an `.idx` beside each file.
 
     def logs(self) -> str:
         return self.suite.node(1).processes[Service.RECOVERY].log[-5000:] + self.agent.log

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -225,10 +226,8 @@ async def test_results_read_in_the_short_way_are_the_same(lab: Lab, flavor: str)
             short, plain = connection.read_each(columns, each)[0], connection.query(each)
             assert [set(row) for row in short] == [set(row) for row in plain]
             assert [_comparable(row) for row in short] == [_comparable(row) for row in plain]
-        together = connection.read_each(columns, *asked.values())
-        again = connection.read_each(columns, *asked.values(), before=together)
-        same = [one is other for one, other in zip(together, again, strict=True)]
-        assert same.count(True) >= len(asked) - 2  # Ages and counters of statements move.
+        # More results differ if the uptime advances or a heartbeat arrives between the two readings.
+        await eventually(partial(_reuses_results, connection, columns, *asked.values()), within=10)
         with pytest.raises(StatementFailed) as refused:
             connection.read_each(columns, "SELECT 1 AS one", "SELECT none FROM none", "SELECT 2")
         assert [list(rows) for rows in refused.value.completed] == [[{"one": 1}]]
@@ -236,6 +235,13 @@ async def test_results_read_in_the_short_way_are_the_same(lab: Lab, flavor: str)
         with pytest.raises(StatementFailed):
             connection.read_each(columns, "SELECT 1; SELECT 2")
         connection.quit()
+
+
+def _reuses_results(connection: MysqlConnection, columns: Columns, *statements: str) -> bool:
+    together = connection.read_each(columns, *statements)
+    again = connection.read_each(columns, *statements, before=together)
+    same = [one is other for one, other in zip(together, again, strict=True)]
+    return same.count(True) >= len(statements) - 2  # Ages and counters of statements move.
 
 
 def _comparable(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab
-from tests.support.outcome import assert_failed_over, ended_recovery, recovery_of
+from tests.support.outcome import assert_failed_over, ended_recovery, recovery_of, writable
 from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
@@ -48,8 +48,10 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
             fault_time = datetime.now(UTC)
             primary.vanish()
             await eventually(lambda: recovery_of(suite.node(1), primary), within=20, message=suite.logs)
+        await eventually(lambda: writable([replica]), within=40, message=suite.logs)
+        # MariaDB 11.8 takes a minute to stop an IO thread that connects to a vanished host.
+        failover = await ended_recovery(suite, primary, within=100 if replica.version.startswith("11.") else 40)
         await assert_failed_over(suite, fleet, primary)
-        failover = await ended_recovery(suite, primary)
         assert failover.start_time.ToDatetime(UTC) - fault_time > timedelta(seconds=5.5)
         assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover.loss
         assert len(await replica.query("SELECT id FROM app.writes")) == 2
