@@ -126,6 +126,7 @@ async def evict_journal(fleet: Fleet) -> None:
             await node.consensus.close(recovery)
 
     await asyncio.gather(*(process.spawn(fill()) for _ in range(_AT_ONCE)))
+    await wait(fleet, 2)  # A member that has not stored the last entries would start with the old records.
     await restart_nodes(fleet)
     assert not recovery_node(fleet).state.history_of(fleet.clusters[0].cluster_id)
 
