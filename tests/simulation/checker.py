@@ -77,6 +77,7 @@ class Checker:
         last_fault_s: When a fault last began or ended.
         most_records: With this many changes of the journal, recoveries do not end.
         last_error: That of the last requested recovery.
+        roles: What `primacy members` shows for the first cluster, by endpoint.
     """
 
     world: World
@@ -90,6 +91,7 @@ class Checker:
     last_fault_s: float = 0.0
     most_records: int = 1500
     last_error: str = ""
+    roles: dict[str, Role] = field(default_factory=dict)
     open_recoveries: dict[str, None] = field(default_factory=dict)
     _applied_index: int = 0
     _closed: set[str] = field(default_factory=set)
@@ -232,6 +234,8 @@ class Checker:
         since, self._applied_index = self._applied_index, machine.mark.applied_index
         for primary in machine.directory.changed_since(since):
             self._on_published(primary)
+        record_of_first = machine.clusters.get(self.clusters[0].cluster_id)
+        self.roles = {member.endpoint: member.role for member in record_of_first.members}
         for cluster in self.clusters:
             for member in machine.clusters.get(cluster.cluster_id).members if self._unclaimed else ():
                 server = self.world.server_at(InstanceKey.parse(member.endpoint))

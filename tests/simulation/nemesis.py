@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
+from services.consensus.core.state.commands import Role
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
@@ -456,7 +457,8 @@ class Nemesis:
         if has_writer or self._checker.open_recoveries or replica not in members or replica in self._cluster.strays:
             return
         # A former primary that has not rejoined needs `primacy pause`; see docs/how-to/by-hand.md.
-        if not replica.channel.is_stopped and await self._detach(replica):
+        is_replaced = self._checker.roles.get(str(replica.key)) in (Role.DEPOSED, Role.FENCED, Role.DIVERGED)
+        if not (is_replaced or replica.channel.is_stopped) and await self._detach(replica):
             self._world.note(f"an operator promotes {replica}")
             self._checker.on_promoted_by_hand(replica)
             self._fleet.write_directly(replica)

@@ -15,7 +15,14 @@ from services.recovery.core.positions import executed, missing, union, without
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.interpreter import BACKED_UP
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, end_application_sessions, thread_errors
+from services.recovery.execute.steps import (
+    AnyWork,
+    StepFailed,
+    Work,
+    end_application_sessions,
+    thread_errors,
+    unblock_applier,
+)
 from services.recovery.execute.waiting import ProgressDeadline
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
@@ -63,9 +70,8 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
         progress.note(state.executed_gtid_set, monotonic_s(), busy=is_busy)
         if command.lasting:  # The transfer of one large transaction may take longer than the timeout.
             deadline.note((state.executed_gtid_set, channel and channel.read_position), monotonic_s(), busy=is_busy)
-        if progress.stalls(monotonic_s()):  # As in a drain: a report may hold a lock that the applier needs.
-            with suppress(HoldOver):
-                end_application_sessions(work)
+        if progress.stalls(monotonic_s()):
+            unblock_applier(work, state)
         problem = _why_stuck(channel, left)
         is_over = not deadline.left_s(monotonic_s()) if command.lasting else monotonic_s() >= retry.end_s
         if problem and not is_over and _has_lost_agent(channel, start):

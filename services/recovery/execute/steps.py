@@ -487,6 +487,18 @@ def _applied(work: AnyWork, outcome: str, state: Instance) -> StepResult:
     return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
 
 
+def unblock_applier(work: AnyWork, replica: Instance) -> None:
+    """End what an applier without progress may wait for, while no server is writable.
+
+    A report, a backup or a forgotten transaction may hold a lock for hours. And a replica with the semi-sync settings
+    of a primary waits for acknowledgements of what it applies; its promotion enables that wait again.
+    """
+    with suppress(HoldOver):
+        end_application_sessions(work)
+        if replica.read_only and work.session.read_semi_sync(replica).semi_sync.lacks_replicas:
+            work.send(SetSemiSync(source=False))
+
+
 class ApplierWatch:
     """Decides how long a step waits for the applier of a replica."""
 
@@ -511,9 +523,6 @@ class ApplierWatch:
     def why_stop(self, state: Instance, source: InstanceKey, position: Hashable) -> str:
         """Return why waiting longer is useless; empty while it is not.
 
-        If a failover waits for an applier that makes no progress, application sessions are killed: a report, a backup
-        or a forgotten transaction may hold a lock that the applier needs, for hours. No server is writable meanwhile.
-
         Args:
             position: Changes with each applied transaction. A large one may take longer than the timeout, so the rows
                 that were written count, too, and so does a statement that is being executed, such as `ALTER TABLE`.
@@ -528,8 +537,7 @@ class ApplierWatch:
         work.session.progress = f"after {now_s - self._began_s:.0f} s its applier {doing}; still to apply: {backlog}"
         feeds = step.kind is StepKind.CATCH_UP and step.source != work.command.source
         if (feeds or step.kind is StepKind.DRAIN) and self._deadline.stalls(now_s):
-            with suppress(HoldOver):
-                end_application_sessions(work)
+            unblock_applier(work, state)
         return why_not_applying(state, source) or ("" if self._deadline.left_s(now_s) else self._deadline.over)
 
 

@@ -423,7 +423,7 @@ class Members:
         others = [server.reading for server in self.responding() if server.reading is not None]
         if not self.are_read_since_restart(primary) or self.silent_holders(primary):
             return False
-        if reading.rewind is not None and any(server.is_outdated for server in self._servers.values()):
+        if any(server.is_outdated for server in self._servers.values()):
             return False
         behind = abandoned(self.state.situation(primary.key), reading)
         is_in_doubt = any(other.key in behind and not _receives(other, primary.key) for other in others)

@@ -134,10 +134,12 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         )
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
     until, has_ended = seen_time + min(timeout, _LONGEST), situation.primary_has_ended
+    # The process that has ended during a fence may already have been its next one.
+    is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {until:%Y-%m-%d %H:%M} UTC"]),
         *(["no normal shutdown acknowledges its waiting commits"] if primary.flavor is Flavor.MYSQL else []),
-        *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not has_ended else []),
+        *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not is_last_process else []),
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
     most = received if shows_waiting_commits(situation) else union(last, received)
