@@ -315,6 +315,9 @@ class Checker:
         if promotion is not None and recovery.state is RecoveryState.SUCCEEDED:
             self.world.spawn(self._check_success(recovery))
         former = self.world.server_at(recovery.failed)
+        for earlier in self._promotions.values() if recovery.kind.attaches and recovery.state.promoted else ():
+            if earlier.replaced is former:  # Its next start is that of a replica, which has no gate.
+                earlier.gated_boot_id = None
         is_reopened = recovery.kind is RecoveryKind.RESTARTED_PRIMARY and former is not None
         if is_reopened and loss is not None and loss.state is LossState.UNKNOWN:
             for cluster in self.clusters:  # The record has stated what the restart may have cost.
