@@ -78,6 +78,7 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(1004013, Violation.NEEDLESS_FAILOVER, id="a promotion in doubt is completed later"),
         pytest.param(28069, Violation.USELESS_REMEDY, id="the loss rule refuses to replace a primary without data"),
         pytest.param(28076, Violation.USELESS_REMEDY, id="the advised loss rule conflicts with a required fence"),
+        pytest.param(28133, Violation.USELESS_REMEDY, id="a copy has a write of a server that the primary never saw"),
         pytest.param(4355, Violation.USELESS_REMEDY, id="the primary is gone, and only its predecessor is left"),
         pytest.param(4414, Violation.FALSE_NO_LOSS, id="the start of an applier admits privileged clients"),
         pytest.param(4204, Violation.FALSE_HEALTHY, id="a restored former primary skips its own transactions"),

@@ -16,7 +16,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import extra_of, written_as_replica
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
@@ -37,7 +37,7 @@ def rebuild(run: Run) -> Procedure[None]:
             yield from _export_and_copy(run)
         yield from fence(run)
         yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
-        if errant := _errant(run):
+        if errant := _errant(run) or written_as_replica(run.old_primary, run.successor):
             clients = f"if privileged clients write to {server}, stop them first"
             raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks; {clients}")
         yield from attach(run)
