@@ -52,6 +52,7 @@ class ProbeCalls:
         self._on_hanging = on_hanging
         self.failures: dict[InstanceKey, ProbeFailure] = {}
         self._full_ns: dict[InstanceKey, int] = {}  # When the last full probe of each server started.
+        self._sources: dict[InstanceKey, tuple[InstanceKey, ...]] = {}  # As that probe found them.
 
     def routine_depth(self, key: InstanceKey, now_ns: int) -> ProbeDepth:
         """Return how much the next routine probe of a server has to read."""
@@ -72,12 +73,15 @@ class ProbeCalls:
         if self.failures.pop(key, None) is not None:
             log.info("discovery.instance_answers", extra={"instance": str(key)})
         if result.depth is ProbeDepth.FULL:
-            self._full_ns[key] = result.started_ns
+            self._full_ns[key], self._sources[key] = result.started_ns, outcome.sources
+        elif outcome.sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
+            self._full_ns.pop(key, None)
 
     def forget(self, key: InstanceKey) -> None:
         """Forget how the last probes of a server ended."""
         self.failures.pop(key, None)
         self._full_ns.pop(key, None)
+        self._sources.pop(key, None)
 
     async def result(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult:
         """Return the result of a probe; any error becomes a failed result.

@@ -251,6 +251,7 @@ async def _upgrade(fleet: Fleet, remedies: Sequence[str]) -> bool:
             fleet.checker.on_fault()
             await server.shut_down()
             server.kill()
+            await asyncio.sleep(1)
             server.release = newest
             server.start()
             await _settle(fleet, _REMEDY_S)

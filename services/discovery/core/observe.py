@@ -415,19 +415,16 @@ def _channels(
 def _with_kept(
     channels: tuple[ReplicationChannel, ...], before: tuple[ReplicationChannel, ...]
 ) -> tuple[ReplicationChannel, ...]:
-    """Return the channels with rarely read values from the last full probe, unless their source has changed."""
-    known = {(channel.name, channel.source): channel for channel in before}
-    return tuple(
-        channel
-        if (old := known.get((channel.name, channel.source))) is None
-        else altered(
-            channel,
-            settings=old.settings,
-            failed_workers=old.failed_workers,
-            heartbeat_period=channel.heartbeat_period or old.heartbeat_period,
-        )
-        for channel in channels
-    )
+    """Return the channels with rarely read values from the last full probe."""
+    known = {channel.name: channel for channel in before}
+    return tuple(_kept(channel, known[channel.name]) if channel.name in known else channel for channel in channels)
+
+
+def _kept(channel: ReplicationChannel, old: ReplicationChannel) -> ReplicationChannel:
+    if channel.source != old.source:  # A re-point resets the heartbeat and the errors, but keeps the filters.
+        return altered(channel, settings=old.settings)
+    heartbeat_period = channel.heartbeat_period or old.heartbeat_period
+    return altered(channel, settings=old.settings, failed_workers=old.failed_workers, heartbeat_period=heartbeat_period)
 
 
 def server_uuid(key: InstanceKey, row: Row) -> str:

@@ -345,11 +345,14 @@ def broken(view: ClusterView) -> Iterator[Seen]:
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
     """Yield a restored former primary: its threads run, but they discard the events with its own server ID."""
-    primary = view.primary
-    if primary is None or primary.sources or channel is not replica.channels[0]:
+    primary = view.rejoin_source
+    # The reading of a writable co-primary may be older than what the primary has received from it.
+    if primary is None or (primary.sources and replica.takes_writes) or channel is not replica.channels[0]:
         return
     if replica.replicating and replica.server_uuid != primary.server_uuid and (own := lost_own(replica, primary)):
         remedy = view.after_upgrade(replica, f"`primacy rebuild {replica.key}` replaces its data")
+        if replica.key in primary.sources:
+            remedy = f"`primacy replication reset {primary.key}` ends the pair, and {remedy}"
         yield Seen(replica.key, f"it has lost its own transactions {own}, and replication skips them", remedy)
 
 

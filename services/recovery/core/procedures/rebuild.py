@@ -183,7 +183,7 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         for replica in situation.snapshot.direct_replicas(primary.key)
         if replica.key != server.key and replica.key not in situation.policy.hands_off
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
-        if not (replica.errant_gtid_set or has_filters(replica) or configured_delay(replica))
+        if has_filters(replica) is False and not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
