@@ -140,14 +140,16 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
 
 def _rebuilds_after(rewound: Instance, rewind: Rewind, view: ClusterView) -> str:
     """Return the rebuilds that end a rewind. No finding names them later: GTIDs that are used again look equal."""
-    differing = [rewound] if view.cluster.primary not in (None, rewound.key) else []
-    donor = "" if differing else " --from-primary"  # A replica that differs looks like a healthy donor.
-    differing = differing or [
-        server
-        for server in view.in_order()
-        if server is not rewound
-        if rewind.reused or not rewind.gtid_set or (extra := extra_of(server, rewound)) is None or extra
-    ]
+    primary = view.cluster.primary or rewound.key
+    others = [server for server in view.in_order() if server.key not in (primary, rewound.key)]
+    if primary != rewound.key:  # Its replicas may have received the second use of its GTIDs before they were moved.
+        differing = [rewound, *(others if rewind.reused else ())]
+    else:
+        is_comparable = rewind.gtid_set and not rewind.reused
+        differing = [
+            server for server in others if not is_comparable or (extra := extra_of(server, rewound)) is None or extra
+        ]
+    donor = "" if differing == [rewound] else " --from-primary"  # A replica that differs looks like a healthy donor.
     rebuilds = [f"`primacy rebuild {server.key}{donor}`" for server in differing[:_MOST_REBUILDS]]
     rebuilds += ["the same for the other replicas"] if len(differing) > _MOST_REBUILDS else []
     return f", and {', '.join(rebuilds)}, which gives up the rows that differ" if rebuilds else ""

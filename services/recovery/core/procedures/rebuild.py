@@ -16,7 +16,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.extra_transactions import extra_of, written_as_replica
+from services.shared.mysql.extra_transactions import extra_of, lost_own, written_as_replica
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
@@ -184,7 +184,7 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         if replica.key != server.key and replica.key not in situation.policy.hands_off
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
         if has_filters(replica) is False and not (replica.errant_gtid_set or configured_delay(replica))
-        if replica.downtime is None and replica.log_replica_updates
+        if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
 
