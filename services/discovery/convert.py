@@ -77,6 +77,7 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
             member.server_uuid.lower()
             for member in record.members
             if record.upstreams and member.role == member.ROLE_REPLICA
+            if all(former.server_uuid != member.server_uuid for former in primary.former)
         ),
         drained=tuple(
             (key_from_proto(server.endpoint), Downtime(server.owner, server.reason, end_time, is_drain=True))

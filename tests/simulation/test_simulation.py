@@ -107,6 +107,8 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(28366, Violation.NOT_SETTLED, id="the applier of a candidate waits for acknowledgements"),
         pytest.param(28818, Violation.FALSE_NO_LOSS, id="a re-point hides the filters of a replica, which is copied"),
         pytest.param(28266, Violation.FALSE_HEALTHY, id="a passive co-primary has skipped its own transactions"),
+        pytest.param(1007094, Violation.FOREIGN_CHANGE, id="a power cut restores the import of a former primary"),
+        pytest.param(1102060, Violation.FALSE_NO_LOSS, id="a left-over channel opens the gate of a replaced primary"),
         pytest.param(3112, Violation.SILENT_LOSS, id="a power cut undoes a failover, which looks like a promotion"),
         pytest.param(4502, Violation.FALSE_HEALTHY, id="a rebuilt MariaDB server lacks what a delayed replica needs"),
         pytest.param(7340, Violation.FALSE_HEALTHY, id="a restored channel from a read-only server makes a pair"),

@@ -115,7 +115,8 @@ class DirectoryEntry:
         epoch: Grows with each change of the primary.
         member_uuids: The members of its record. One that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
-        replica_uuids: The members with the role `replica`; only listed if the cluster has upstreams.
+        replica_uuids: The replicas that never were its primary, so that no power cut can restore an upstream there;
+            only listed if the cluster has upstreams.
         drained: The drained servers other than the primary, with their downtimes.
     """
 

@@ -42,17 +42,16 @@ class Gate(enum.Enum):
 
 
 def gate_of(server: Instance, running_for: timedelta | None, *, is_replaced: bool, is_failing_over: bool) -> Gate:
-    """Return the gate of a server: a replaced primary that may start writable admits only nodes, until they fence it.
+    """Return the gate of a server: a replaced primary that restarts admits only nodes, until they fence it.
 
     Args:
         running_for: Age of its process; None = it has ended.
     """
-    may_start_writable = is_replaced and not (server.read_only and server.sources)
     if running_for is None:
-        return Gate.CLOSE if may_start_writable or is_failing_over else Gate.OPEN
+        return Gate.CLOSE if is_replaced or is_failing_over else Gate.OPEN
     binds_all = server.super_read_only or server.tx_read_only  # `read_only` exempts privileged accounts.
     is_fenced = server.reading.last_check_valid and server.read_only and binds_all and not server.takes_writes
-    is_awaited = may_start_writable and not is_fenced and running_for < _FENCED_WITHIN
+    is_awaited = is_replaced and not is_fenced and running_for < _FENCED_WITHIN
     return Gate.KEEP if is_failing_over or is_awaited else Gate.OPEN
 
 
