@@ -83,6 +83,10 @@ _MAX_BYTES: Final = 1 << 20
 """Maximum size of the data that a server reports about itself, without GTID sets."""
 _NEED_DISK: Final = frozenset({"binary_log", "oldest_events", "events", "settings", "replicas"})
 """Statements that need the binary log or a temporary file, or whose result is incomplete without one that does."""
+_NEED_STATUS: Final = frozenset({"status", "process", "wsrep", "disk_activity"})
+"""Statements that read status variables. On MariaDB, each of them waits while a commit is inside the storage engine."""
+_NO_DISK_ACTIVITY: Final[Sequence[Row]] = ({"written": 0, "row_count": 0},)
+"""What that wait shows: this part of a commit is short whatever its size, unless the write of a page does not end."""
 _SERVER_SHUTDOWN: Final = 1053
 _MOST_HANGING: Final = 3
 """Maximum number of sessions that probes leave on a server."""
@@ -273,7 +277,7 @@ class Session:
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
         further = self._run(connection, asked) if asked else {}
         events = further.pop("binlog_events", ())
-        activity = further.pop("disk_activity", ())
+        activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, deep=deep)
@@ -370,7 +374,13 @@ class Session:
         return rows
 
     def _allowed(self, statements: Mapping[str, str]) -> dict[str, str]:
-        return {name: sql for name, sql in statements.items() if name not in self._gaps}
+        omitted = _NEED_STATUS.union(self._gaps) if self._status_hangs else self._gaps
+        return {name: sql for name, sql in statements.items() if name not in omitted}
+
+    @property
+    def _status_hangs(self) -> bool:
+        """Whether a second probe of a MariaDB server hangs, although it has left out what needs the disk."""
+        return len(self._hanging) > 1 and self._dialect is not None and self._dialect.mariadb
 
     def _with_remedy(self, error: MysqlError, refused: str, *, partial: bool) -> MysqlError:
         error.completed = error.completed or ([()] if partial else [])

@@ -140,6 +140,44 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
         assert all(await insert), "it is not acknowledged"
 
 
+@pytest.mark.mariadb
+async def test_primary_whose_status_hangs_behind_a_commit_is_replaced(lab: Lab, tmp_path: Path) -> None:
+    """The disk freezes after a commit is logged. That commit then needs a page that is being written."""
+    require_privileges()
+    options = ["--rpl-semi-sync-master-timeout=86400000", "--rpl-semi-sync-master-wait-point=AFTER_SYNC"]
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, semi_sync=True, options=options)
+    primary, replica = fleet
+
+    async def is_logged() -> bool:
+        return any("semi-sync" in str(session["State"]) for session in await primary.query("SHOW PROCESSLIST"))
+
+    async def write_count() -> int:
+        names = "'Innodb_buffer_pool_pages_flushed', 'Innodb_data_writes', 'Innodb_log_writes'"
+        counters = await primary.query(f"SHOW GLOBAL STATUS WHERE Variable_name IN ({names})")
+        return sum(int(counter["Value"]) for counter in counters)
+
+    async def is_flushing() -> bool:
+        return await write_count() > count_before
+
+    async with on_own_disk(primary, tmp_path / "disk") as disk, Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet)
+        await suite.set_policy(stall_timeout=timedelta(seconds=3))
+        assert not any(await write(primary))
+        replica.stop()
+        logged = write(primary)
+        await eventually(is_logged, within=10)
+        count_before = await write_count()
+        with disk.frozen():
+            await primary.execute("SET GLOBAL innodb_max_dirty_pages_pct = 0")
+            await eventually(is_flushing, within=20)
+            replica.resume()
+            commits = write(primary)
+            await await_cause(suite, primary, pb.WAIT_CAUSE_STORAGE)
+            await assert_failed_over(suite, fleet, primary)
+        await logged
+        assert all(await commits), "no waiting commit is acknowledged"
+
+
 async def other_waits_are_told_apart(suite: Suite, primary: LabInstance, replica: LabInstance) -> None:
     with primary.connect() as holder, holder.cursor() as cursor:
         cursor.execute("LOCK TABLES app.writes READ")  # The state of the writes stands for none of the causes.
