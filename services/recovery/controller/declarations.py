@@ -254,9 +254,10 @@ class Declarations:
             is_idle = self._state.open_record(record.cluster_id) is None
             if member is not None and member.role is Role.REPLICA:
                 return f"{key} replicates from {record.endpoint}"
-            if member is None or member.role is not Role.LEFT or (is_idle and is_requested):
+            # The end of the rejoin may reach this node before the new role, so only the record shows a failure.
+            if member is None or member.role is not Role.LEFT or (is_idle and is_requested and member.failures):
                 break
-            if is_idle and self._instance(key).cluster_id == record.cluster_id:
+            if is_idle and not is_requested and self._instance(key).cluster_id == record.cluster_id:
                 with suppress(DomainError):  # The record is written; the blockers show what is left to do.
                     await self._app.requests.start_rejoin(key, "", owner)
                     is_requested = True
