@@ -9,7 +9,7 @@ import pytest
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
@@ -30,6 +30,7 @@ def present(**facts: Any) -> Instance:
 
 
 def sibling(name: str = "r", **facts: Any) -> Instance:
+    facts.setdefault("settings", ChannelSettings(filters=ReplicationFilters()))
     return replica(name, source=N, io_state=ThreadState.ON, **facts)
 
 
@@ -119,6 +120,10 @@ def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:
     assert clone(former(103), present(), far).steps[0].source == far.key
     assert clone(former(103), present()).steps[0].source == N
     assert not any("IDENTIFIED BY" in sql and "'***'" not in sql for step in made.steps for sql in step.statements)
+
+
+def test_no_copy_is_taken_of_a_replica_with_unread_filters() -> None:
+    assert clone(former(103), present(), sibling(settings=None)).steps[0].source == N
 
 
 def test_no_copy_is_taken_of_who_is_not_healthy_or_of_another_version() -> None:
