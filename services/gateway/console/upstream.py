@@ -211,7 +211,7 @@ class BoardFeed:
             await asyncio.sleep(_POLL_S)
 
     async def _follow_health(self) -> None:
-        call = self._health.WatchHealth(health_pb2.WatchHealthRequest())
+        call = self._health.WatchHealth(health_pb2.WatchHealthRequest(view=health_pb2.HEALTH_VIEW_FULL))
         try:
             async for message in follow(call, "recovery", _SILENCE):
                 self.board.put("verdict", rows.verdict_row(message.fleet))

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 import grpc
+from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
@@ -55,6 +56,7 @@ SERVICE_NAME: Final = "primacy.recovery.v1.RecoveryService"
 NOTIFICATION_SERVICE_NAME: Final = "primacy.recovery.v1.NotificationService"
 HEALTH_SERVICE_NAME: Final = "primacy.recovery.v1.HealthService"
 ERROR_DOMAIN: Final = "recovery.primacy"
+_BASIC_HEALTH: Final = FieldMask(paths=["cluster_id", "name", "primary", "verdict", "cause", "story"])
 
 
 def _refusals(error: DomainError) -> tuple[Message, ...]:
@@ -136,7 +138,16 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
     ) -> AsyncIterator[health_pb2.WatchHealthResponse]:
         async with aclosing(self._monitor.watch()) as changes:
             async for change in changes:
-                yield change
+                yield change if request.view == health_pb2.HEALTH_VIEW_FULL else _in_basic_view(change)
+
+
+def _in_basic_view(change: health_pb2.WatchHealthResponse) -> health_pb2.WatchHealthResponse:
+    """Return a shortened copy: all watchers share the original."""
+    basic = health_pb2.WatchHealthResponse(fleet=change.fleet, removed_cluster_ids=change.removed_cluster_ids)
+    del basic.fleet.conditions[:]
+    for cluster in change.changed:
+        _BASIC_HEALTH.MergeMessage(cluster, basic.changed.add())
+    return basic
 
 
 class NodeReportServicer(node_report_pb2_grpc.NodeReportServiceServicer):

@@ -49,7 +49,7 @@ async def follow(node: SuiteNode, total: pb.GetHealthResponse) -> None:
     """Add up the messages of `WatchHealth`."""
     clusters: dict[str, pb.ClusterHealth] = {}
     stub = health_pb2_grpc.HealthServiceStub(node.channel(Service.RECOVERY))
-    async for message in stub.WatchHealth(pb.WatchHealthRequest(), wait_for_ready=True):
+    async for message in stub.WatchHealth(pb.WatchHealthRequest(view=pb.HEALTH_VIEW_FULL), wait_for_ready=True):
         clusters |= {cluster.cluster_id: cluster for cluster in message.changed}
         clusters = {key: clusters[key] for key in sorted(clusters) if key not in message.removed_cluster_ids}
         total.CopyFrom(pb.GetHealthResponse(fleet=message.fleet, clusters=clusters.values()))

@@ -138,46 +138,46 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
             await eventually(lambda: is_healthy(suite), within=40)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_start_replaces_a_relay_log_that_a_power_cut_has_damaged(flavor: Flavor, tmp_path: Path) -> None:
+@contextlib.asynccontextmanager
+async def delayed_replica(flavor: Flavor, directory: Path, delay: str) -> AsyncIterator[tuple[Suite, Fleet]]:
+    """Run a node with a primary and a delayed replica, which both have row 1."""
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r", flavor=flavor)
         p, r = fleet
         await insert(p, 1)
         await fleet.caught_up()
-        async with Suite(fleet, tmp_path, nodes=1) as suite:
+        async with Suite(fleet, directory, nodes=1) as suite:
             await suite.settled(fleet)
-            assert (await run(suite, f"replication delay {r.endpoint} 1s")).code == 0
-            await r.shutdown()
-            for relay_log in r.data.glob("*relay*.0*"):
-                relay_log.unlink()
-            await r.start("--read-only", "--relay-log-recovery=OFF", "--skip-slave-start")
-            await insert(p, 2)
+            assert (result := await run(suite, f"replication delay {r.endpoint} {delay}")).code == 0, result.err
+            yield suite, fleet
 
-            result = await run(suite, f"replication start {r.endpoint}")
 
-            assert result.code == 0, result.err
-            await eventually(lambda: has_rows(r, 1, 2), within=30, message=suite.logs)
-            (channel,) = await r.query("SHOW REPLICA STATUS")
-            assert channel["SQL_Delay"] == 1
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_start_replaces_a_relay_log_that_a_power_cut_has_damaged(flavor: Flavor, tmp_path: Path) -> None:
+    async with delayed_replica(flavor, tmp_path, "1s") as (suite, (p, r)):
+        await r.shutdown()
+        for relay_log in r.data.glob("*relay*.0*"):
+            relay_log.unlink()
+        await r.start("--read-only", "--relay-log-recovery=OFF", "--skip-slave-start")
+        await insert(p, 2)
+
+        result = await run(suite, f"replication start {r.endpoint}")
+
+        assert result.code == 0, result.err
+        await eventually(lambda: has_rows(r, 1, 2), within=30, message=suite.logs)
+        (channel,) = await r.query("SHOW REPLICA STATUS")
+        assert channel["SQL_Delay"] == 1
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_refusal_has_the_statements_that_apply_a_delayed_relay_log(flavor: Flavor, tmp_path: Path) -> None:
-    async with Lab() as lab:
-        fleet = await lab.deploy("p -> r", flavor=flavor)
-        p, r = fleet
-        await insert(p, 1)
-        await fleet.caught_up()
-        async with Suite(fleet, tmp_path, nodes=1) as suite:
-            await suite.settled(fleet)
-            for line in (f"replication delay {r.endpoint} 1h", f"pause {p.endpoint} --reason test"):
-                assert (result := await run(suite, line)).code == 0, result.err
-            await insert(p, 2)
-            await eventually(partial(has_received_all, r, p), within=30)
-            p.kill()
+    async with delayed_replica(flavor, tmp_path, "1h") as (suite, (p, r)):
+        assert (result := await run(suite, f"pause {p.endpoint} --reason test")).code == 0, result.err
+        await insert(p, 2)
+        await eventually(partial(has_received_all, r, p), within=30)
+        p.kill()
 
-            refusal = await run(suite, f"replication reset {r.endpoint}")
+        refusal = await run(suite, f"replication reset {r.endpoint}")
 
         advice = re.search(r"first: (STOP .*? SQL_THREAD)", " ".join((refusal.out + refusal.err).split()))
         assert advice, refusal

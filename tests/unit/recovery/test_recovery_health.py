@@ -13,6 +13,7 @@ from primacy.consensus.v1.registry_pb2 import Setting
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import node_report_pb2
 
+from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.core.health.accounts import ReplicationUser, account_problems
 from services.recovery.core.health.group import GroupView, why_blind
@@ -168,6 +169,17 @@ async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy()
     assert list((await anext(watch)).removed_cluster_ids) == [CLUSTER]
     assert await scene.verdict(after_s=5) == pb.VERDICT_UNKNOWN
     await watch.aclose()
+
+
+async def test_watch_has_the_story_by_default_and_the_conditions_on_request() -> None:
+    servicer = HealthServicer(Scene().monitor, str)
+
+    basic = await anext(servicer.WatchHealth(pb.WatchHealthRequest(), None))
+    full = await anext(servicer.WatchHealth(pb.WatchHealthRequest(view=pb.HEALTH_VIEW_FULL), None))
+
+    assert (basic.changed[0].name, basic.changed[0].story) == ("shop", full.changed[0].story)
+    assert not [*basic.fleet.conditions, *basic.changed[0].conditions]
+    assert len(full.changed[0].conditions) == 6
 
 
 @pytest.mark.parametrize(
