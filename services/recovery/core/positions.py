@@ -128,7 +128,9 @@ def received_position(instance: Instance, source: InstanceKey) -> BinlogPosition
     channel = channel_from(instance, source)
     if channel is None:
         return None
-    return channel.read_position or channel.executed_position
+    if channel.read_position is None or channel.has_stale_read_position:
+        return channel.executed_position
+    return channel.read_position
 
 
 def applied_all(instance: Instance, source: InstanceKey) -> bool | None:

@@ -8,6 +8,8 @@
   determined first, because replicas are compared by position. An applier that was restarted and finds only the half
   transaction has nothing else to apply. Then the relay log is discarded, and the replica's position is the start of
   that transaction.
+- After a crash, MySQL 8.0 may report a read position that its applier has passed, so the two never meet. The relay log
+  is discarded in the same way once all of it is applied.
 """
 
 from __future__ import annotations
@@ -105,8 +107,8 @@ def may_have_partial_transaction(work: AnyWork, state: Instance, source: Instanc
     return not work.session.dialect.names_transactions or work.session.has_half_transaction()
 
 
-def without_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:
-    """Discard half a transaction if a replica without GTID has nothing else to apply.
+def trim_relay_log(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:
+    """Let the relay log of a replica without GTID end where its applier is, if no complete transaction follows.
 
     Args:
         source: Its source, from which it no longer receives.
@@ -119,7 +121,7 @@ def without_partial_transaction(work: AnyWork, state: Instance, source: Instance
         return state
     if channel.io_state is not ThreadState.OFF or channel.sql_state is not ThreadState.ON:
         return state
-    alone = _stop_at_partial_transaction(work, channel.name)
+    alone = _stop_at_end(work, channel)
     if alone is None:
         return state
     work.send(sequences.stop_applying(state, source))
@@ -131,15 +133,18 @@ def without_partial_transaction(work: AnyWork, state: Instance, source: Instance
     return work.read()
 
 
-def _stop_at_partial_transaction(work: AnyWork, channel: str) -> bool | None:
-    """Kill the applier; return whether only a half transaction is left. None: no applier waits for the rest of one."""
-    if work.session.dialect.mariadb:
-        return work.session.has_read_all(channel) or None
-    if not work.session.dialect.names_transactions:
+def _stop_at_end(work: AnyWork, channel: ReplicationChannel) -> bool | None:
+    """Kill an applier that waits for the rest of a transaction; return whether no complete transaction is left.
+
+    None: the applier has not reached the end of its relay log.
+    """
+    dialect = work.session.dialect
+    if not (dialect.mariadb or dialect.names_transactions):
         return None
-    waiting = [
-        applier for applier in work.session.waiting_appliers() if applier.channel == channel and not applier.is_busy
-    ]
+    if dialect.mariadb or channel.has_stale_read_position:
+        return work.session.has_read_all(channel.name) or None
+    appliers = work.session.waiting_appliers()
+    waiting = [applier for applier in appliers if applier.channel == channel.name and not applier.is_busy]
     return waiting[0].is_alone if waiting and _end(work, waiting) else None
 
 
@@ -183,7 +188,7 @@ def await_position(
     source, watch, rest = work.command.source, watch or ApplierWatch(work), pauses()
     while True:
         work.guard.wait_on()
-        state = without_partial_transaction(work, work.read(), source)
+        state = trim_relay_log(work, work.read(), source)
         state = with_checkpoint(work, state, source, is_there) if exact else state
         if is_there(state):
             return state, ""

@@ -26,7 +26,7 @@ from services.recovery.execute.applier import (
     has_reached,
     is_exactly_at,
     may_have_partial_transaction,
-    without_partial_transaction,
+    trim_relay_log,
 )
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
 from services.recovery.execute.session import Ahead
@@ -289,7 +289,7 @@ def _without_partial_transaction(work: AnyWork, state: Instance, source: Instanc
     """
     within = work.limits.stopping if _receives(state, source) else work.limits.freeze
     for _ in polls(within):
-        state = without_partial_transaction(work, state, source)
+        state = trim_relay_log(work, state, source)
         if not may_have_partial_transaction(work, state, source) or why_not_applying(state, source):
             break
         state = work.read()

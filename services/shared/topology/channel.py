@@ -27,6 +27,10 @@ class BinlogPosition:
     file: str
     position: int
 
+    @property
+    def base_name(self) -> str:
+        return self._key()[0]
+
     def follows(self, other: BinlogPosition) -> bool:
         """Return whether this position is strictly after `other` in the same log (base name, number, offset)."""
         return self._key() > other._key()
@@ -168,6 +172,18 @@ class ReplicationChannel(Value, frozen=True):
     def replicating(self) -> bool:
         """Whether both threads are running, according to the server."""
         return self.io_state is ThreadState.ON and self.sql_state is ThreadState.ON
+
+    @property
+    def has_stale_read_position(self) -> bool:
+        """Whether it has applied more than it reports as received.
+
+        MySQL 8.0 stores the read position only every 10,000 events (`sync_source_info`), and reports the stored one
+        after a crash, unless it has `relay_log_recovery`.
+        """
+        read, executed = self.read_position, self.executed_position
+        if read is None or executed is None or self.io_state is ThreadState.ON:
+            return False
+        return executed.base_name == read.base_name and executed.follows(read)
 
 
 class UpstreamState(enum.Enum):

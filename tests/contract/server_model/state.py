@@ -111,17 +111,14 @@ def _channel_fields(channel: ReplicationChannel, source: Instance | None, names:
     settings = channel.settings
     io_errno = 0 if channel.io_errno == _NO_CHANNEL else channel.io_errno
     is_connection_error = channel.io_errno in _CLIENT_ERRORS or channel.io_errno == _SHUTTING_DOWN
-    # After a crash, MySQL 8.0 has the read position that it stored last, which the applier passes. It then reports a
-    # lag without a connection, because the two differ. The model does not store positions.
-    read, executed = channel.read_position, channel.executed_position
-    is_read_outdated = channel.io_state is not ThreadState.ON and read and executed and executed.follows(read)
     fields: State = {
         "io_state": channel.io_state,
         "sql_state": channel.sql_state,
         # The number depends on the moment at which the source ended.
         "io_errno": "no connection" if is_connection_error else io_errno,
         "sql_errno": channel.sql_errno,
-        "has_lag": channel.lag is not None and not is_read_outdated,
+        # MySQL reports a lag without a connection if its two positions differ. The model does not store positions.
+        "has_lag": channel.lag is not None and not channel.has_stale_read_position,
         "sql_delay": channel.sql_delay,
         "is_delaying": channel.remaining_delay is not None,
         "gtid_positioning": channel.gtid_positioning,

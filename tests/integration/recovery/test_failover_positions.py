@@ -1,4 +1,4 @@
-"""A failover where replicas position themselves by file and offset: who stands where the successor stood follows it."""
+"""Failovers of replicas that are positioned by file and offset."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from services.recovery.core.model.step import RecoveryState
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import position_by_file
+from tests.support.lab.replication import has_received_all, position_by_file
 from tests.support.outcome import is_writable
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows
 
@@ -40,6 +40,53 @@ async def test_replicas_without_gtid_follow_from_where_the_successor_stood() -> 
             assert (lost["Source_Host"], await rows(r3)) == (f"//{p.host}", [1]), "it waits where it stood"
         finally:
             node_state.executor.stop()
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("has_backlog", [False, True])
+async def test_replica_that_crashed_with_its_primary_counts_with_what_it_has_applied(*, has_backlog: bool) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1 r2")
+        p, behind, crashed = fleet
+        await insert(p, 1)
+        await fleet.caught_up()
+        for replica in (behind, crashed):
+            await position_by_file(replica)
+        await insert(p, 2)
+        await fleet.caught_up()
+        await behind.execute("STOP REPLICA IO_THREAD")
+        if has_backlog:
+            await crashed.execute("STOP REPLICA SQL_THREAD")
+        await insert(p, 3)
+        await eventually(lambda: has_received_all(crashed, p), within=10)
+        if not has_backlog:
+            await eventually(lambda: has(crashed, 3), within=10)
+            await crashed.execute("STOP REPLICA SQL_THREAD")
+        node_state = await LabWorld.of(fleet)
+        try:
+            p.kill()
+            crashed.kill()
+            await crashed.shutdown()
+            await crashed.start("--read-only", "--relay-log-recovery=OFF")
+            passed = await applied_offset(behind)
+
+            async def is_ahead() -> bool:
+                return await applied_offset(crashed) > passed
+
+            await eventually(is_ahead, within=10)
+
+            finished = await node_state.recover()
+
+            assert finished.successor == key_of(crashed), finished.error
+            assert await is_writable(crashed)
+            assert await has(crashed, 3)
+        finally:
+            node_state.executor.stop()
+
+
+async def applied_offset(replica: LabInstance) -> int:
+    (channel,) = await replica.query("SHOW REPLICA STATUS")
+    return int(channel["Exec_Source_Log_Pos"])
 
 
 async def has(instance: LabInstance, upto: int) -> bool:

@@ -543,9 +543,16 @@ _COORDINATORS: Final = (
 """MySQL 5.7 does not show what an applier waits for. Only parallel appliers block a stop, and have a coordinator."""
 _LEFT: Final = "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_ID IN ({appliers})"
 _HALVES: Final = "SELECT 1 FROM performance_schema.replication_connection_status WHERE QUEUEING_TRANSACTION <> ''"
-_APPLIES_SERIALLY: Final = "SELECT @@GLOBAL.slave_parallel_threads = 0 AS serially"
-_HAS_READ_ALL: Final = "Slave has read all relay log"
-"""MariaDB has no state number for this. An applier without workers has then applied everything it read."""
+_HAS_WORKERS: Final = "SELECT 1 FROM DUAL WHERE @@GLOBAL.slave_parallel_threads > 0"
+_HAS_READ_ALL: Final = "has read all relay log"
+"""No server has a state number for this. An applier without workers has then applied everything it read."""
+_AWAITS_WORKERS: Final = (
+    "SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator c WHERE c.CHANNEL_NAME = {channel}"
+    " AND (c.PROCESSING_TRANSACTION <> '' OR c.LAST_PROCESSED_TRANSACTION <> '' AND NOT EXISTS ("
+    "SELECT 1 FROM performance_schema.replication_applier_status_by_worker w WHERE w.CHANNEL_NAME = c.CHANNEL_NAME AND"
+    " w.LAST_APPLIED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = c.LAST_PROCESSED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP))"
+)
+"""MySQL: no worker has applied the last transaction of the coordinator. Once one has, a stop completes all others."""
 _SESSION: Final = (
     "SELECT ID, USER, COMMAND, USER = SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS OURS"
     " FROM information_schema.processlist WHERE ID = "
@@ -624,9 +631,11 @@ def lock_holders(session: SqlSession, *, tables: bool = False) -> list[int]:
 
 
 def has_read_all(session: SqlSession, channel: str) -> bool:
-    (serially,), channels = session.query(_APPLIES_SERIALLY, "SHOW ALL SLAVES STATUS")
-    (state,) = (str(row["Slave_SQL_Running_State"]) for row in channels if row["Connection_name"] == channel)
-    return bool(serially["serially"]) and state.startswith(_HAS_READ_ALL)
+    workers = _HAS_WORKERS if session.dialect.mariadb else _AWAITS_WORKERS.format(channel=literal(channel))
+    channels, may_apply = session.query(session.dialect.show_replication_status, workers)
+    (status,) = (row for row in channels if row.get("Channel_Name", row.get("Connection_name")) == channel)
+    state = status.get("Replica_SQL_Running_State", status.get("Slave_SQL_Running_State"))
+    return _HAS_READ_ALL in str(state) and not may_apply
 
 
 def read_details(session: SqlSession, request: ChangeRequest, instance: Instance) -> ServerDetails:
