@@ -99,7 +99,7 @@ def rewind_of(
         rewind = old.rewind or (_detect(old, new, replicas, now) if primary else None)
         if rewind is None or rewind.reused:
             return rewind
-        if new.replicating and not is_in_circle:
+        if new.replicating and not is_in_circle and (new.read_only or not primary):
             return None  # It receives the original transactions from its successor.
         if new.read_only and not primary and has_restarted(old, new) and old.read_only:
             return rewind if difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) else None  # It was rebuilt.

@@ -8,12 +8,13 @@ A re-point must not change any setting of the channel; differences between two r
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.shared.mysql.extra_transactions import would_skip
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
@@ -83,6 +84,23 @@ def why_not_replicate_from(
         promoted: The source is about to be promoted: after that it logs all its changes.
     """
     return next(_objections(replica, source, policy, promoted), "")
+
+
+def why_out_of_order(
+    replica: Instance, source: Instance, snapshot: TopologySnapshot, inherited: Mapping[InstanceKey, str]
+) -> str:
+    """Return why a server would skip transactions of a source, with the remedy; empty if it would not.
+
+    Args:
+        inherited: See `PublishedPrimary.inherited` and `would_skip`.
+    """
+    for endpoint, promoted_state in inherited.items():
+        if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):
+            return (
+                f"{source.key} has logged transactions of a former primary after newer ones, and this server would"
+                f" skip some: `primacy rebuild {replica.key}`"
+            )
+    return ""
 
 
 def endpoint_for(replica: Instance, source: InstanceKey, snapshot: TopologySnapshot) -> InstanceKey:

@@ -590,7 +590,7 @@ class Session(ABC):
 
     @abstractmethod
     def has_read_all(self, channel: str) -> bool:
-        """Return whether an applier has applied all complete transactions of its relay log; False if that is unknown."""
+        """Return whether an applier has applied all complete transactions of its relay log; False if unknown."""
 
     # Clients and their locks.
 

@@ -251,6 +251,15 @@ def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     ]
 
 
+def test_writable_co_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
+    cluster = replace(CLUSTER, primary=None, upstreams=(Upstream(channel=IMPORT, state=UpstreamState.ACCEPTED),))
+    writer = replace(P, co_primary=True, channels=(R1.channels[0].from_source(R1.key),))
+
+    reported = check_cluster(ClusterView(cluster, (writer, replace(R1, co_primary=True)), AROUND))
+
+    assert (A.UPSTREAM_NOT_RUNNING, P.key) in [(notice.kind, notice.instance) for notice in reported]
+
+
 def test_nodes_that_do_not_see_the_same_are_told_each_with_its_word() -> None:
     (told,) = notices(P, R1, R2, context=replace(AROUND, disagreements=DISAGREEMENT))
     assert (told.kind, told.instance) == (A.OBSERVERS_DISAGREE, PRIMARY)

@@ -115,7 +115,7 @@ def test_statements_are_those_of_the_plan() -> None:
     )  # fmt: skip
     assert demote.statements[0].startswith("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'a'")
     assert "SOURCE_PASSWORD = '***'" in demote.statements[0]
-    assert demote.undo_statements == ("RESET REPLICA ALL FOR CHANNEL ''",)
+    assert demote.undo_statements == ("STOP REPLICA FOR CHANNEL ''", "RESET REPLICA ALL FOR CHANNEL ''")
 
 
 SWAPPED: Final = ("SET GLOBAL rpl_semi_sync_source_enabled = OFF", "SET GLOBAL rpl_semi_sync_replica_enabled = ON")

@@ -6,7 +6,14 @@ from collections.abc import Iterator
 
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.topology.channel import UpstreamState
+from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
+
+
+def _importer(view: ClusterView) -> Instance | None:
+    """Return the server on which upstreams run: the primary, or a writable one of two co-primaries."""
+    writers = (server for server in view.in_order() if server.co_primary and server.leads)
+    return view.primary or max(writers, key=lambda server: bool(server.upstreams), default=None)
 
 
 def not_accepted(view: ClusterView) -> Iterator[Seen]:
@@ -16,7 +23,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
         for channel in server.upstreams:
             upstream, accept = recorded.get(channel.name), command_for("accept", view.name, channel)
             state = UpstreamState.FOUND if upstream is None else upstream.state
-            if server is not view.primary:
+            if server is not _importer(view):
                 if state is UpstreamState.FOUND:
                     remedy = f"{accept} continues it on the primary; or {command_for('remove', view.name, channel)}"
                     yield Seen(server.key, f"{described(channel)} has not moved to the new primary", remedy)
@@ -35,7 +42,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
 
 def not_running(view: ClusterView) -> Iterator[Seen]:
     """Report the accepted upstreams from which a working primary does not import, or only late."""
-    primary = view.primary
+    primary = _importer(view)
     if primary is None or not primary.leads:
         return
     for upstream in view.cluster.upstreams:

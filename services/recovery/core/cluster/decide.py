@@ -25,7 +25,7 @@ from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import has_own_transactions
-from services.recovery.core.procedures.rejoin import resumes_out_of_order
+from services.recovery.core.replicate_from import why_out_of_order
 from services.recovery.core.situation import instance_of
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
@@ -87,7 +87,7 @@ def _note_members(members: Members, primary: Server) -> None:
     for server in members.with_role(Role.DEPOSED, Role.FENCED, Role.LEFT, Role.REPLICA):
         if server.reading is None or primary.reading is None or (server.role is Role.REPLICA and server.replicates):
             continue
-        if resumes_out_of_order(server.reading, primary.reading, members.state.snapshot, members.record.inherited):
+        if why_out_of_order(server.reading, primary.reading, members.state.snapshot, members.record.inherited):
             members.note(Row.REJOIN, server, role=Role.DIVERGED)
     for server in members.with_role(Role.CLAIMED):
         if server.is_silent and _outlasts_claim(primary, server):

@@ -22,6 +22,7 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import common, executed, received, without
+from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
 from services.recovery.core.situation import Situation, sources_above
 from services.shared.mysql.extra_transactions import extra_of
@@ -365,12 +366,7 @@ class Members:
 
     def heirs(self, primary: Server) -> list[Server]:
         """Return the members that only an operator can promote, if no replica responds that a failover could use."""
-        situation = self.state.situation(primary.key)
-        responding = [
-            server
-            for server in self.responding()
-            if not (server.reading and unfiltered_original(situation, server.reading))
-        ]
+        responding = [server for server in self.responding() if not self._has_unfiltered_original(server, primary)]
         # A requested failover can also use the replicas of a dead replica.
         sources = {primary.key, *(server.key for server in self.with_role(Role.REPLICA) if server.is_silent)}
         if any(server.reading is not None and not sources.isdisjoint(server.reading.sources) for server in responding):
@@ -383,6 +379,11 @@ class Members:
             if server.role is not Role.COPYING and server.is_read_only
             if server.reading is not None and server.reading.group is None
         ]
+
+    def _has_unfiltered_original(self, server: Server, primary: Server) -> bool:
+        if server.reading is None or not has_filters(server.reading):
+            return False
+        return unfiltered_original(self.state.situation(primary.key), server.reading) is not None
 
     def lost_in_restart(self, primary: Server) -> str:
         """Return which transactions a restarted primary has lost and a member still has; empty if none are known."""

@@ -47,10 +47,11 @@ def upstream_calls(members: Members, primary: Server) -> Iterator[Action]:
     """Yield a call for each member whose upstreams are not those of its role, the primary first.
 
     A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.
+    A restored channel of the primary is removed before: it may deliver the same transactions.
     """
     upstreams = members.record.upstreams if members.record is not None else ()
     for server in (primary, *members.responding()) if upstreams else ():
-        if server.role is Role.DEPOSED:
+        if server.role is Role.DEPOSED or (server is primary and members.has_restored_channel(primary)):
             continue
         if server.reading is not None and upstream_steps(server.reading, upstreams, is_primary=server is primary):
             reason = "its upstreams differ from the record"

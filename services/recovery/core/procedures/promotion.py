@@ -226,7 +226,9 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     yield from _repoint(run, last)
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))
-    yield from _settle(run, upstreams)
+    # After a power cut, a restored channel may deliver the same transactions. They start when that is removed.
+    if promoted is not None or not run.successor.sources:
+        yield from _settle(run, upstreams)
 
     is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication
     former = run.old_primary if is_unstarted else None

@@ -6,7 +6,6 @@ Otherwise its rows differ, so it stays detached and read-only until it is rebuil
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 
 from services.recovery.core import sequences
@@ -17,14 +16,13 @@ from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
-from services.recovery.core.replicate_from import why_not_replicate_from
+from services.recovery.core.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up, would_skip
+from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.snapshot import TopologySnapshot
 
 
 def rejoin(run: Run) -> Procedure[None]:
@@ -123,21 +121,9 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
     # A new installation has the server ID of the member that it replaces, so it would skip its transactions, too.
     if reason := why_cannot_catch_up(replace(server, server_uuid=situation.failed_uuid or server.server_uuid), primary):
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"
-    if resumes_out_of_order(server, primary, situation.snapshot, situation.policy.inherited):
-        reason = f"{primary.key} has logged transactions of a former primary after its own"
-        return PlanRefusal.VETO, f"{reason}, and this server would skip some: {rebuild}"
+    if reason := why_out_of_order(server, primary, situation.snapshot, situation.policy.inherited):
+        return PlanRefusal.VETO, reason
     return None
-
-
-def resumes_out_of_order(
-    server: Instance, primary: Instance, snapshot: TopologySnapshot, inherited: Mapping[InstanceKey, str]
-) -> bool:
-    """Return whether a server needs a copy, because it would skip transactions of the primary; see `would_skip`."""
-    return any(
-        would_skip(server, primary, former, promoted_state)
-        for endpoint, promoted_state in inherited.items()
-        if (former := snapshot.at(endpoint)) is not None
-    )
 
 
 def attach_step(server: Instance, primary: InstanceKey) -> Step:

@@ -12,11 +12,12 @@ from services.recovery.core import sequences
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
-from services.recovery.core.operations import Operations, SetReadOnly, SetSemiSync
+from services.recovery.core.operations import SetReadOnly, SetSemiSync
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.situation import Situation, instance_of, silence
@@ -66,17 +67,22 @@ def plan_writable(situation: Situation) -> Plan:
     operations = (*before_writes(situation, primary), SetReadOnly(False))
     steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     if (sources or (restarted and primary.channels_left_over)) and partner is None:
-        steps.insert(0, step_on(primary, StepKind.DETACH, _removal_of_channels(primary)))
+        steps[:0] = _removal_of_channels(primary)
     steps += upstream_steps(primary, situation.policy.upstreams, is_primary=True, starts=restarted)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 
 
-def _removal_of_channels(primary: Instance) -> Operations:
-    """Return the operations that remove a restored channel. Its applier cannot stop while it waits for a replica."""
-    removal = sequences.remove_channels(primary)
-    if primary.read_only and primary.semi_sync.source_enabled:
-        return SetSemiSync(source=False), *removal, SetSemiSync(source=True)
-    return removal
+def _removal_of_channels(primary: Instance) -> list[Step]:
+    """Return the steps that remove a restored channel.
+
+    Its applier cannot stop while it waits for a replica. Ending that wait would acknowledge the waiting commits of
+    clients too, so a writable server is fenced before.
+    """
+    removal, semi_sync = sequences.remove_channels(primary), primary.semi_sync
+    needs_fence = not primary.read_only and semi_sync.lacks_replicas and semi_sync.source_status is not False
+    if semi_sync.source_enabled and (primary.read_only or needs_fence):
+        removal = SetSemiSync(source=False), *removal, SetSemiSync(source=True)
+    return [*([fence_step(primary)] if needs_fence else []), step_on(primary, StepKind.DETACH, removal)]
 
 
 def _loss(primary: Instance) -> Loss:

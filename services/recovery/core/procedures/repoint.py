@@ -47,7 +47,7 @@ from services.recovery.core.positions import (
     without,
 )
 from services.recovery.core.procedures.steps import change_step, start_step, stop_step
-from services.recovery.core.replicate_from import unread_settings, why_not_replicate_from
+from services.recovery.core.replicate_from import unread_settings, why_not_replicate_from, why_out_of_order
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence, sources_above
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
@@ -171,7 +171,7 @@ def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Insta
 
 
 def check_place(snapshot: TopologySnapshot, replica: Instance, target: Instance, policy: PlanningPolicy) -> None:
-    """Check that an instance may replicate from another, regardless of its transactions."""
+    """Check that an instance may replicate from another; `check_sets` compares their transactions."""
     if replica.key == target.key:
         raise Refused(ChangeRefusal.SAME_INSTANCE, f"{replica.key} cannot replicate from itself")
     if replica.key in sources_above(snapshot, target.key):
@@ -181,6 +181,8 @@ def check_place(snapshot: TopologySnapshot, replica: Instance, target: Instance,
         )
     _check_group(replica, target)
     check_source(replica, target, policy)
+    if reason := why_out_of_order(replica, target, snapshot, policy.inherited):
+        raise Refused(ChangeRefusal.CANNOT_REPLICATE_FROM, reason)
 
 
 def check_source(replica: Instance, target: Instance, policy: PlanningPolicy) -> None:

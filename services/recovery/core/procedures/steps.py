@@ -113,7 +113,8 @@ def demote_step(primary: Instance, target: Instance) -> Step:
     like = channel_from(target, primary.key)
     assert like is not None, "the candidate replicates from it"
     operations = (*sequences.drop_left_over(primary), sequences.demote(primary, target.key, like))
-    return step_on(primary, StepKind.DEMOTE, operations, undo=(ResetReplica(),))
+    undo = StopReplica(channel=""), ResetReplica()  # A restart of the server starts the channel.
+    return step_on(primary, StepKind.DEMOTE, operations, undo=undo)
 
 
 def follow_step(primary: Instance, target: Instance, *, by_position: bool = False) -> Step:

@@ -62,14 +62,20 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
 
 
 def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
-    """Return a replaced primary that has all transactions of a replica with filters, and so has more of their rows.
+    """Return a server that has all transactions of a replica with filters, and so has more of their rows.
 
-    No comparison of GTIDs shows this loss, and no donor can repair it.
+    It is a replaced primary, or the present one if a restart has set it back. No comparison of GTIDs shows this loss,
+    and no donor can repair it.
     """
-    for key in sorted(situation.former_primaries or ()) if has_filters(replica) else ():
-        former = instance_of(situation.snapshot, key)
-        is_usable = former.reading.last_check_valid and key != situation.failed and not former.channels
-        if is_usable and (extra := extra_of(replica, former)) is not None and not extra:
+    if not has_filters(replica):
+        return None
+    originals = set(situation.former_primaries or ()) - {situation.failed}
+    if _lacking_of_record(situation, situation.primary):
+        originals.add(situation.failed)
+    for key in sorted(originals):
+        original = instance_of(situation.snapshot, key)
+        extra = extra_of(replica, original) if original.reading.last_check_valid and not original.channels else None
+        if extra is not None and not situation.without_imports(extra):
             return key
     return None
 
@@ -131,11 +137,14 @@ def abandoned(situation: Situation, target: Instance, *, with_imports: bool = Fa
 
 def _lost_of_record(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
     """Return what the record says that the primary had, and a member has, but a server lacks."""
-    had = executed(replace(situation.primary, executed_gtid_set=situation.recorded_position))
+    lacking = _lacking_of_record(situation, target)
     kept = received(instance_of(situation.snapshot, holder), situation.failed)
-    if not had or not kept or type(had) is not type(kept):
-        return None
-    return common(without(had, executed(target)), kept)
+    return common(lacking, kept) if lacking and kept and type(lacking) is type(kept) else None
+
+
+def _lacking_of_record(situation: Situation, server: Instance) -> GtidSet | None:
+    had = executed(replace(situation.primary, executed_gtid_set=situation.recorded_position))
+    return without(had, executed(server)) if had else None
 
 
 def shows_waiting_commits(situation: Situation) -> bool:

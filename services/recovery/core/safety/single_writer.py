@@ -117,7 +117,8 @@ def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) 
         return Waiver.STALLED_PRIMARY
     if responds:
         in_pair = situation.failed in member.sources and member.key in situation.primary.sources
-        if in_pair and target is None:  # The failover of a pair keeps this one as its primary.
+        is_demoted = situation.steps_on(situation.primary, StepKind.DEMOTE)  # That channel does not make a pair.
+        if in_pair and not is_demoted and target is None:  # The failover of a pair keeps this one as its primary.
             return Waiver.CO_PRIMARY
         attempts = situation.steps_on(member, StepKind.MAKE_READ_ONLY)
         if any(step.state is StepState.FAILED for step in attempts) and not situation.acts_as_primary(member):
