@@ -41,7 +41,9 @@ def select_sessions(dialect: Dialect) -> str:
         f"SELECT {prefix}ID AS id, {prefix}USER AS user, {prefix}COMMAND AS command, {prefix}STATE AS state,"  # noqa: S608
         f" {prefix}TIME AS age_s, {activity} AS activity,"
         f" IS_USED_LOCK(CONCAT({literal(CLIENT_LOCK)}, {prefix}ID)) AS holder,"
-        f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table} WHERE {prefix}USER IS NOT NULL"
+        f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table}"
+        # A thread that a statement has started, such as the receiver of acknowledgements, has a user but no ID.
+        f" WHERE {prefix}USER IS NOT NULL AND {prefix}ID IS NOT NULL"
     )
 
 

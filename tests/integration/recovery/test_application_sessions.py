@@ -18,7 +18,10 @@ from tests.support.recovery.lab_world import key_of
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
 async def test_only_a_quiet_session_outside_a_transaction_is_closed(flavor: Flavor) -> None:
     async with Lab() as lab:
-        fleet = await lab.deploy("p", flavor=flavor)
+        fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
+        # The thread that receives acknowledgements gets the user that has started it, but no connection ID.
+        wait = f"SET GLOBAL rpl_semi_sync_{'master' if flavor is Flavor.MARIADB else 'source'}_enabled"
+        await fleet.primary.execute(f"{wait} = OFF", f"{wait} = ON")
         server, account = fleet.primary, fleet.credentials.management
         with contextlib.ExitStack() as stack:
             connections = [stack.enter_context(server.connect(account=fleet.credentials.app)) for _ in range(4)]
