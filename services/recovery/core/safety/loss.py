@@ -343,20 +343,21 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     """Return a failover or a switchover with the loss that the first later comparison of its old primary has found.
 
     A closed record cannot be changed. A comparison that finds no acknowledged transaction corrects nothing: the server
-    may have lost some in its crash.
+    may have lost some in its crash. Once that server has been a replica, only a fence counts, which shows that clients
+    have kept writing there. What a later rebuild finds are errant transactions, as on any replica.
 
     Args:
         recoveries: Those of its cluster, oldest first, including the failover.
     """
+    repoint = failover.last_step(StepKind.REPOINT, failover.failed)
+    has_returned = repoint is not None and repoint.state is StepState.DONE
     for later in recoveries[recoveries.index(failover) + 1 :]:
         if later.successor == failover.failed and later.epoch:
             break
-        if (
-            later.failed == failover.failed
-            and later.extra is not None
-            and later.loss is not None
-            and later.loss.gtid_set
-        ):
+        if later.failed != failover.failed or (has_returned and later.kind.attaches):
+            continue
+        has_returned |= later.kind.attaches and later.state.promoted
+        if later.extra is not None and later.loss is not None and later.loss.gtid_set:
             proof = f"corrected by recovery {later.recovery_id}: {later.loss.proof}; {later.extra.reason}"
             return replace(
                 failover,
