@@ -22,7 +22,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import DEFAULT_NODES, parse_nodes
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.render import Renderer
-from services.ctl.text import Line
+from services.ctl.text import Line, wrapped
 
 NodesOption = Annotated[
     str,
@@ -79,9 +79,9 @@ class CommandSession(OptionGroup):
             self.renderer.print(lines())
 
     def show_progress(self, *lines: Line) -> None:
-        """Print lines that precede the result; JSON output has only the result."""
+        """Wrap and print lines that precede the result; JSON output has only the result."""
         if self.output is OutputFormat.TEXT:
-            self.renderer.print(lines)
+            self.renderer.print(wrapped(lines))
 
 
 def show(output: OutputFormat, lines: Iterable[Line], value: Mapping[str, Any]) -> None:

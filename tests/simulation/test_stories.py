@@ -18,7 +18,7 @@ from services.ctl.commands.registry.durability import durability_lines
 from services.ctl.text import COLUMNS, Line, plain
 from services.ctl.views.findings import blockers_lines, conclusion_lines, findings_lines
 from services.ctl.views.plan import change_plan_lines, plan_lines, run_plan_line
-from services.ctl.views.recoveries import recoveries_lines, summary_lines
+from services.ctl.views.recoveries import recoveries_lines, result_lines, summary_lines
 from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
 from services.shared.registry.policy import Durability
@@ -26,6 +26,7 @@ from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
+from tests.simulation.model.session import Account, connect
 from tests.simulation.promises import health_of
 from tests.simulation.remedies import commands_in, why_not_runnable
 from tests.simulation.test_promises import STRICT, THREE, run
@@ -180,8 +181,40 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         listing = recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL)
         (failover,) = (await read(RECOVERY, listing)).recoveries
         assert re.match(r"failover .*: succeeded .* loss .* chosen ", on_one_screen(fleet, summary_lines(failover)))
+        assert on_one_screen(fleet, result_lines(failover)).startswith("The failover succeeded")
 
     run(script, "p@dc1 -> " + " ".join(f"r{number}@dc2" for number in range(1, 10)), flavor=flavor)
+
+
+def test_later_write_on_a_replica_is_no_loss_of_the_switchover() -> None:
+    async def script(fleet: Fleet) -> None:
+        former = fleet.clusters[0].members[0]
+        assert await fleet.workstation.run(f"switchover {former.key} --to r1.dc2:3306")
+        await asyncio.sleep(15)
+        former.variables.assign("read_only", "OFF")
+        administrator = await connect(fleet.world, former.host, former.key, Account.PRIVILEGED, 1)
+        await former.write(administrator, -1)
+        former.variables.assign("super_read_only", "ON")
+        fleet.checker.on_fault()
+        await asyncio.sleep(10)
+        await fleet.workstation.insist(f"rebuild {former.key}")
+        await asyncio.sleep(10)
+        assert "nothing lost." in status(fleet)
+
+    run(script, THREE)
+
+
+def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
+    async def script(fleet: Fleet) -> None:
+        replica = fleet.clusters[0].members[2]
+        assert await fleet.workstation.run(f"drain {replica.key}")
+        await fail(fleet, replica, 15)
+        assert re.search(r"A failover is at risk: .*would acknowledge \(accepted: \S+ is drained by", status(fleet))
+        replica.start()
+        fleet.checker.on_fault()
+        assert await fleet.workstation.run(f"undrain {replica.key}")
+
+    run(script, THREE, STRICT)
 
 
 def test_policy_is_set_for_a_cluster_by_its_name() -> None:

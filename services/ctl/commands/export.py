@@ -17,7 +17,7 @@ from services.ctl.arguments import parse_endpoint
 from services.ctl.client import EXPORTS, CallFailed, NoNodeResponds, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
-from services.ctl.text import Line, good, line, warn
+from services.ctl.text import Line, good, line, warn, wrapped
 from services.shared.runtime.private_files import complete_directory, create_private
 
 
@@ -91,10 +91,11 @@ def _plain(name: str) -> str:
 def _lines(summary: Mapping[str, Any]) -> list[Line]:
     total, withheld = summary["transactions"], summary["withheld"]
     review = f"{withheld} transaction(s) with a conflict, or that could not be checked"
-    return [
+    lines = [
         line(good("exported"), f" {total} transaction(s) of {summary['server']} to {summary['directory']}"),
         line(f"  replay.sql     {total - withheld} transaction(s) without a known conflict on {summary['primary']}"),
         line("  review.sql     ", warn(review) if withheld else review),
         line(f"  changes.jsonl  {summary['rows']} row(s) and {summary['statements']} statement(s)"),
-        line("Read replay.sql, then run it once on the primary: mysql --binary-mode < replay.sql"),
+        line("Read replay.sql, then run it once on the primary: `mysql --binary-mode < replay.sql`"),
     ]
+    return wrapped(lines)

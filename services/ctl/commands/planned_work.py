@@ -29,7 +29,7 @@ from services.ctl.client import PLANNED_WORK
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues, requester
-from services.ctl.text import dim, good, line, strong, wrapped
+from services.ctl.text import dim, good, line, strong
 from services.shared.runtime.values import read_secret
 
 _LONGEST_CALL_S: Final = 10
@@ -72,8 +72,7 @@ class _Work:
             response = await self._call(request)
             new = [effect for effect in response.progress.effects if effect not in self.effects]
             self.effects += new
-            lines = map(line, new)
-            self._session.show_progress(*(wrapped(lines) if getattr(request, "validate_only", False) else lines))
+            self._session.show_progress(*map(line, new))
             if isinstance(request, pb.RollRequest) and response.HasField("roll"):
                 request.begin = False
             if not response.progress.waits_for:

@@ -139,4 +139,4 @@ def declaration_lines(declaration: cluster_pb2.Declaration, *, is_plan: bool) ->
     for abandoned in declaration.abandoned:
         what = abandoned.gtid_set or "unknown transactions: it could not be compared"
         lines.append(line(bad("given up"), f" on {endpoint_text(abandoned.instance)}: {what}"))
-    return wrapped([line("plan; nothing was changed:"), *indent(lines)]) if is_plan else lines
+    return wrapped([line("plan; nothing was changed:"), *indent(lines)] if is_plan else lines)

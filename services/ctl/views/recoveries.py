@@ -137,11 +137,11 @@ def result_lines(recovery: pb.Recovery) -> list[Line]:
         if step.remaining_statements
         for content in (line(endpoint_text(step.instance)), *remaining_lines(step))
     ]
+    error = [line(strong("error"), " ", bad(recovery.error))] if recovery.error else []
     return [
-        _result_sentence(recovery),
-        *([line(strong("error"), " ", bad(recovery.error))] if recovery.error else []),
+        *wrapped([_result_sentence(recovery), *error]),
         *section("after failed steps", remaining),
-        *_consequences(recovery),
+        *wrapped(_consequences(recovery)),
         line(dim(f"`primacy recoveries {recovery.recovery_id[:8]} --full` shows the whole record")),
     ]
 

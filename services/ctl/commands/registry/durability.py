@@ -13,7 +13,7 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 from services.ctl.client import HEALTH, PRIMARIES, RECOVERY
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
-from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong
+from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong, wrapped
 from services.ctl.views.plan import full_plan_hint, steps_by_purpose, warning_lines
 from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.registry.policy import Durability, value_text, values_of
@@ -48,7 +48,7 @@ def durability_lines(durability: Durability, plan: recovery_pb2.Plan, *, full: b
         by_hand = [content for step in plan.steps if not step.statements for content in _statement_lines(step)]
         lists = {"steps": steps_by_purpose(steps), "by hand": by_hand}
         return one_screen(lines, lists, [*price, *full_plan_hint(plan.steps)])
-    return [*lines, *(content for step in plan.steps for content in _statement_lines(step)), *price]
+    return [*lines, *(content for step in plan.steps for content in _statement_lines(step)), *wrapped(price)]
 
 
 def _statement_lines(step: recovery_pb2.Step) -> list[Line]:

@@ -155,7 +155,8 @@ async def _set_durability(
         raise CtlError(f"durability {value_text(durability)} is refused: {plan.refusal_reason}", Exit.REFUSED)
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:
-        session.show(lambda: durability_lines(durability, plan, full=full or not only_plan), plan)
+        needs_operator = not only_plan and any(step.remaining_statements for step in plan.steps)  # Never cut short.
+        session.show(lambda: durability_lines(durability, plan, full=full or needs_operator), plan)
     if only_plan:
         return
     await write(session, lambda stub: stub.SetPolicy, request, named=scope)

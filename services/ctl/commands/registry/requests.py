@@ -18,6 +18,7 @@ from services.ctl.arguments import RequestIdOption, fields_of, names_instance, p
 from services.ctl.client import DISCOVERY, PRIMARIES, REGISTRY, Method, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, requester, with_parameters_of
+from services.ctl.text import wrapped
 from services.ctl.views.registry import item_lines, written_line
 
 TargetArgument = Annotated[str, typer.Argument(metavar="TARGET", help="HOST:PORT, or a cluster: its id or alias.")]
@@ -100,7 +101,7 @@ async def write(
             raise
         raise CtlError(f"{error}; use --force to accept it anyway", error.exit_code) from None
     item = getattr(response, response.DESCRIPTOR.fields[0].name)
-    session.show(lambda: [written_line(item, subject or named, removed=removes)], item)
+    session.show(lambda: wrapped([written_line(item, subject or named, removed=removes)]), item)
 
 
 async def show_list(

@@ -251,11 +251,16 @@ def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Stateme
     if alarms and not any(cause.reason != "anti-flapping" for cause in false):
         unknown = [cause for cause in alarms if cause not in false][:1]
         statements += [_Statement("Not known", cause.evidence, _actions(cause)) for cause in unknown]
-    accepted = {cause.accepted: cause.type for cause in causes if cause.accepted}
-    for how, condition_type in accepted.items():
-        meaning = "No automatic failover" if condition_type == Condition.TYPE_FAILOVER_READY else "Accepted"
-        statements.append(_Statement(meaning, how))
-    return statements
+    accepted = {cause.accepted: cause for cause in causes if cause.accepted}
+    return [*statements, *(_accepted(cause, facts) for cause in accepted.values())]
+
+
+def _accepted(cause: Condition, facts: ClusterFacts) -> _Statement:
+    if cause.type != Condition.TYPE_FAILOVER_READY:
+        return _Statement("Accepted", cause.accepted)
+    if facts.policy.mode is Mode.ACT and facts.record is not None and facts.record.planned_work.drained:
+        return _Statement(_MEANINGS[cause.type], f"{cause.evidence} (accepted: {cause.accepted})")
+    return _Statement("No automatic failover", cause.accepted)
 
 
 def _is_about_down(cause: Condition, facts: ClusterFacts) -> bool:
@@ -279,7 +284,8 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Statement:
     if member is None or member.role is not Role.DEPOSED or promotion is None or promotion.failed != server.key:
         return _Statement(meaning, text, _actions(cause))
     if _loss_of(promotion, facts.history).state is not LossState.PROVEN_NONE:
-        return _Statement(meaning, f"{text}. Keep its data: it may have the last writes", actions_of(cause.remedy))
+        remedy = cause.remedy if cause.reason == "server-down" else f"start mysqld at {server.key} with its data"
+        return _Statement(meaning, f"{text}. Keep its data: it may have the last writes", actions_of(remedy))
     is_paused = facts.record is not None and facts.record.is_paused(facts.now)
     if not policy.rejoin_automatically or policy.mode is not Mode.ACT or is_paused:
         return _Statement(meaning, text, [f"start mysqld at {server.key}; then `primacy rejoin {server.key}`"])

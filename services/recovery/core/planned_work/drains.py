@@ -131,8 +131,9 @@ def _successor(place: Workplace, leaving: Collection[InstanceKey], named: Instan
     """Return the best replica that can replace the primary, and then keeps the durability without some servers."""
     policy = replace(place.situation.policy, drained=frozenset(leaving))
     situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, policy=policy, any_target=True)
-    reasons = []
-    for successor in [place.server(named).key] if named else [None, *(replica.key for replica in situation.replicas)]:
+    staying = [replica.key for replica in situation.replicas if replica.key not in leaving]
+    reasons = [] if staying else ["no replica would stay in service"]
+    for successor in [place.server(named).key] if named else [None, *staying]:
         plan = plan_switchover(replace(situation, target=successor))
         if plan.refusal is not None or plan.successor is None:
             reasons.append(plan.refusal_reason)
