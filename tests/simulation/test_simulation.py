@@ -112,6 +112,7 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(1007300, Violation.CRASH, id="an import is started beside a restored channel"),
         pytest.param(1007217, Violation.USELESS_REMEDY, id="a relocation resumes in a log that is out of order"),
         pytest.param(1007276, Violation.USELESS_REMEDY, id="a restored channel hides the rewind of a writable primary"),
+        pytest.param(1007438, Violation.FALSE_HEALTHY, id="a fence and a restored channel hide a rewind"),
         pytest.param(1007285, Violation.USELESS_REMEDY, id="a restored applier waits on a writable primary"),
         pytest.param(1007246, Violation.AVOIDABLE_LOSS, id="a filtered replica replaces a primary that has more"),
         pytest.param(1102060, Violation.FALSE_NO_LOSS, id="a left-over channel opens the gate of a replaced primary"),

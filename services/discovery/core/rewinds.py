@@ -99,7 +99,9 @@ def rewind_of(
         rewind = old.rewind or (_detect(old, new, replicas, now) if primary else None)
         if rewind is None or rewind.reused:
             return rewind
-        if new.replicating and not is_in_circle and (new.read_only or not primary):
+        # A power cut can restore the channel of a primary, which then writes and replicates at once.
+        may_have_written = primary and (not new.read_only or (old.rewind is not None and not old.read_only))
+        if new.replicating and not is_in_circle and not may_have_written:
             return None  # It receives the original transactions from its successor.
         if new.read_only and not primary and has_restarted(old, new) and old.read_only:
             return rewind if difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) else None  # It was rebuilt.
