@@ -140,7 +140,9 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
 
 def _rebuilds_after(rewound: Instance, rewind: Rewind, view: ClusterView) -> str:
     """Return the rebuilds that end a rewind. No finding names them later: GTIDs that are used again look equal."""
-    primary = view.cluster.primary or rewound.key
+    # A power cut can restore its channel from its fenced predecessor, which is then merely the top of the tree.
+    has_restored_channel = view.primary is not None and view.primary.read_only and view.primary.key in rewound.sources
+    primary = rewound.key if has_restored_channel else view.cluster.primary or rewound.key
     others = [server for server in view.in_order() if server.key not in (primary, rewound.key)]
     if primary != rewound.key:  # Its replicas may have received the second use of its GTIDs before they were moved.
         differing = [rewound, *(others if rewind.reused else ())]
