@@ -72,9 +72,10 @@ class ProbeCalls:
             return
         if self.failures.pop(key, None) is not None:
             log.info("discovery.instance_answers", extra={"instance": str(key)})
+        sources = (*outcome.sources, *(channel.source for channel in outcome.upstreams))
         if result.depth is ProbeDepth.FULL:
-            self._full_ns[key], self._sources[key] = result.started_ns, outcome.sources
-        elif outcome.sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
+            self._full_ns[key], self._sources[key] = result.started_ns, sources
+        elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
 
     def forget(self, key: InstanceKey) -> None:

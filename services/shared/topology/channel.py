@@ -202,3 +202,4 @@ class Upstream:
     state: UpstreamState = UpstreamState.FOUND
     password_name: str = ""
     stopped: bool = False
+    server_uuid: str = ""

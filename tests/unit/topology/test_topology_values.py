@@ -408,7 +408,13 @@ CLUSTER = Cluster(
     "g",
     1,
     upstreams=(
-        Upstream(channel=FULL.channels[0], state=UpstreamState.ACCEPTED, stopped=True, password_name="upstream-repl"),
+        Upstream(
+            channel=FULL.channels[0],
+            state=UpstreamState.ACCEPTED,
+            stopped=True,
+            password_name="upstream-repl",
+            server_uuid="a",
+        ),
     ),
 )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from services.analysis.core.view import ClusterView, Seen
-from services.shared.topology.channel import UpstreamState
+from services.shared.topology.channel import ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
 
@@ -16,8 +16,24 @@ def _importer(view: ClusterView) -> Instance | None:
     return view.primary or max(writers, key=lambda server: bool(server.upstreams), default=None)
 
 
+def _left_behind(server: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
+    accept, remove = (command_for(verb, view.name, channel) for verb in ("accept", "remove"))
+    remedy = f"{accept} continues it on the primary; or {remove}"
+    return Seen(server.key, f"{described(channel)} has not moved to the new primary", remedy)
+
+
+def _without_server(view: ClusterView) -> Iterator[Seen]:
+    """Report the channels that were lost with their server before they were accepted."""
+    for upstream in view.cluster.upstreams:
+        if upstream.state is not UpstreamState.FOUND or any(channel_of(server, upstream) for server in view.in_order()):
+            continue
+        if (primary := _importer(view)) is not None and primary.server_uuid != upstream.server_uuid:
+            yield _left_behind(primary, upstream.channel, view)
+
+
 def not_accepted(view: ClusterView) -> Iterator[Seen]:
     """Report the channels that would not continue on a new primary as they are, or have not."""
+    yield from _without_server(view)
     recorded = {upstream.channel.name: upstream for upstream in view.cluster.upstreams}
     for server in view.in_order():
         for channel in server.upstreams:
@@ -25,8 +41,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
             state = UpstreamState.FOUND if upstream is None else upstream.state
             if server is not _importer(view):
                 if state is UpstreamState.FOUND:
-                    remedy = f"{accept} continues it on the primary; or {command_for('remove', view.name, channel)}"
-                    yield Seen(server.key, f"{described(channel)} has not moved to the new primary", remedy)
+                    yield _left_behind(server, channel, view)
             elif state is UpstreamState.REMOVED:
                 yield Seen(server.key, f"{described(channel)} was removed, but still exists", "see `primacy blockers`")
             elif obstacle := why_immovable(channel, server, list(view.in_order())):

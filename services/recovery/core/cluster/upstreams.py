@@ -18,6 +18,7 @@ def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
     """Return the upstreams of the record as the readings show them; None: they are unchanged.
 
     The options of an accepted one are changed only by an operator, because the nodes send a password to its source.
+    One that was only found outlasts its server, so that the end of the import is reported.
     """
     record, primary, state = members.record, members.primary, members.state
     if (
@@ -28,18 +29,20 @@ def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
     ):
         return None
     upstreams = {upstream.channel.name: upstream for upstream in record.upstreams}
+    is_working = primary.leads and not primary.has_restarted  # A restart or a fence stops threads, too.
     for channel in primary.reading.upstreams:
         known = upstreams.get(channel.name)
         if known is None or known.state is UpstreamState.FOUND:
-            known = Upstream(options_of(channel))
-        is_working = primary.leads and not primary.has_restarted  # A restart or a fence stops threads, too.
+            known = Upstream(options_of(channel), server_uuid=record.server_uuid)
         upstreams[channel.name] = replace(known, stopped=is_stopped_by_hand(channel)) if is_working else known
     servers = state.snapshot.members(state.cluster_id)
-    kept = tuple(
-        upstream
-        for _, upstream in sorted(upstreams.items())
-        if upstream.state is UpstreamState.ACCEPTED or any(channel_of(server, upstream) for server in servers)
-    )
+
+    def has_ended(upstream: Upstream) -> bool:
+        is_deleted = upstream.state is UpstreamState.FOUND and is_working and upstream.server_uuid == record.server_uuid
+        is_given_up = is_deleted or upstream.state is UpstreamState.REMOVED
+        return is_given_up and not any(channel_of(server, upstream) for server in servers)
+
+    kept = tuple(upstream for _, upstream in sorted(upstreams.items()) if not has_ended(upstream))
     return None if kept == record.upstreams else kept
 
 
