@@ -204,6 +204,37 @@ def test_later_write_on_a_replica_is_no_loss_of_the_switchover() -> None:
     run(script, THREE)
 
 
+def test_lost_region_is_told_by_its_former_primary_first() -> None:
+    async def script(fleet: Fleet) -> None:
+        *region, _, _ = fleet.clusters[0].members
+        for server in region:
+            server.kill()
+        await fail(fleet, region[0], 10)
+        assert await fleet.workstation.run("failover shop --to dr")
+        await asyncio.sleep(25)
+        assert "Protection is reduced: p.dc1 (site dc1) is down. Keep its data" in status(fleet)
+        assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
+        assert "GTIDs" not in str(health_of(fleet))
+
+    run(script, "p@dc1 -> a@dc1 b@dc2 s1@dc3(s2@dc3)", standby_site="dc3")
+
+
+def test_failed_rejoin_is_told_with_its_error() -> None:
+    async def script(fleet: Fleet) -> None:
+        former, successor, _ = fleet.clusters[0].members
+        await fail(fleet, former, 10)
+        with fleet.world.cut((former.host, successor.host)):
+            former.start()
+            fleet.checker.on_fault()
+            await asyncio.sleep(45)
+            assert await fleet.world.until(lambda: not fleet.checker.open_recoveries, 30)
+            await asyncio.sleep(2)
+            assert "the rejoin of p.dc1:3306 has failed: attach at" in status(fleet)
+        fleet.checker.on_fault()
+
+    run(script, THREE)
+
+
 def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
     async def script(fleet: Fleet) -> None:
         replica = fleet.clusters[0].members[2]

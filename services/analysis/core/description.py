@@ -138,6 +138,8 @@ def describe(kind: FindingKind, warnings: Sequence[StructureWarning], instance_f
         sentence += f"; {len(instance_facts.silent)} report that they replicate, but no longer receive anything"
     if instance_facts.rejected:
         sentence += f"; it is alive and rejects the logins of {len(instance_facts.rejected)} of its replicas"
+    if not instance_facts.counts.valid:  # Orchestrator counts only replicas that respond as using GTIDs.
+        warnings = [warning for warning in warnings if warning is not StructureWarning.NO_FAILOVER_SUPPORT]
     sentence += "".join(f"; {_WARNINGS[warning].format(**facts)}" for warning in warnings)
     if kind is not FindingKind.NO_PROBLEM and not instance_facts.read_before:
         sentence += _NEVER_READ

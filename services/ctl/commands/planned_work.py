@@ -78,7 +78,7 @@ class _Work:
             if not response.progress.waits_for:
                 return response
             if response.progress.waits_for != waits_for:
-                self._session.show_progress(line(dim(f"  {response.progress.waits_for}")))
+                self._session.show_progress(line(dim(f"  waiting: {response.progress.waits_for}")))
             waits_for, wait_s = response.progress.waits_for, 1 if new else min(2 * wait_s, _LONGEST_CALL_S)
             if time.monotonic() > deadline_s:
                 raise CtlError(f"not done after {self._limit}: {waits_for}; {_REPEAT}", Exit.REFUSED)

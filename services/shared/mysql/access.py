@@ -50,7 +50,7 @@ class MysqlAccess(ServiceSettings):
     mysql_replication_user: str = ""
     """Replication account for a server that has no channel yet, such as a primary that becomes a replica. Empty: the
     account that another server of the cluster has stored for its own channel; this requires SELECT on
-    `mysql.slave_master_info` for primacy's account."""
+    `mysql.slave_master_info` for primacy's account. MariaDB does not show a stored password, so it needs this."""
     mysql_replication_password_file: Path | None = None
     """File with the password of `mysql.replication_user`."""
     mysql_replication_credentials_query: str = Field(default="", repr=False)

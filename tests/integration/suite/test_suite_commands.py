@@ -35,5 +35,5 @@ async def test_moves_and_a_switchover_report_their_result(lab: Lab, tmp_path: Pa
         assert (await output_of(f"relocate {upper} --up")).endswith(f"{upper} now replicates from {p}.\n")
 
         switched = await output_of(f"switchover {p} --to {r1}")
-        assert f"\nThe switchover succeeded: {r1} is now the primary, in place of {p}.\n" in switched
+        assert f"\nThe switchover succeeded: {r1} is now the primary, in place of\n  {p}.\n" in switched
         assert "\n  promote " in switched

@@ -153,7 +153,7 @@ async def replicas_connect_anew(suite: Suite, fleet: Fleet) -> None:
     await p.network.hang()
     recovery = await closed(suite, pb.RECOVERY_KIND_RECONNECT, p)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert {step.instance for step in recovery.steps} == {each.endpoint for each in replicas}
+    assert {step.instance for step in recovery.steps} == {each.endpoint for each in replicas}, recovery.candidates
     await eventually(lambda: anew(connections, before), within=20)
     for connection in holding:
         connection.close()

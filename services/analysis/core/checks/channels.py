@@ -164,7 +164,7 @@ CHANNEL_RULES: Final = (
     Problem(
         "gtid-positioning",
         Impact.BREAKS,
-        "it cannot be promoted, nor find its position on another source automatically",
+        "a failover loses it, unless it is promoted or at exactly the position of the new primary",
         _positioning,
     ),
     Problem(

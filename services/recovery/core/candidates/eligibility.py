@@ -132,7 +132,7 @@ def loss_veto(loss: Loss, policy: PlanningPolicy) -> Veto | None:
     lost, limit = loss.transaction_count, policy.max_lost_transactions
     match policy.loss_rule:
         case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
-            rule = "durability is strict: lower it to accept that" if policy.is_strict else "loss_rule is lossless"
+            rule = "durability is strict" if policy.is_strict else "loss_rule is lossless"
             return Refusal.LOSS, f"a loss of transactions cannot be excluded ({loss.proof}), and {rule}"
         case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
             return (

@@ -83,6 +83,23 @@ class ClusterFacts:
         down = (server for server in failed if server.reading.failure_kind in _DOWN and server.reading.last_seen_time)
         return next((server for server in down if str(server.key) == endpoint), None)
 
+    def is_replaced(self, endpoint: str) -> bool:
+        """Return whether the last promotion has replaced a server, which has not been fenced since."""
+        promotion = self.promotion
+        if self.record is None or promotion is None or str(promotion.failed) != endpoint:
+            return False
+        member = self.record.member(promotion.failed_server_uuid)
+        return member is not None and member.role is Role.DEPOSED
+
+    def rejoin_error(self, endpoint: str) -> str:
+        """Return why the last rejoin of a server has failed, if it is still to rejoin; else empty."""
+        members = self.record.members if self.record else ()
+        if not any(str(member.endpoint) == endpoint and member.role in (Role.FENCED, Role.LEFT) for member in members):
+            return ""
+        ended = [recovery for recovery in self.history if str(recovery.failed) == endpoint and recovery.end_time]
+        has_failed = ended and (ended[-1].kind, ended[-1].state) == (RecoveryKind.REJOIN, RecoveryState.FAILED)
+        return ended[-1].error if has_failed and self.down(endpoint) is None else ""
+
     def name(self, server: InstanceKey) -> str:
         """Return the host of a server, with its port only if that host has several."""
         is_shared = any(other.key.host == server.host and other.key != server for other in self.servers)
@@ -241,12 +258,21 @@ def _running(facts: ClusterFacts) -> Iterator[_Statement]:
 
 def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Statement]:
     """Return the causes as statements, the most urgent first. Missing evidence counts only if nothing explains it."""
-    order = list(_MEANINGS)
+
+    def urgency(cause: Condition) -> tuple[bool, int, bool]:
+        rank = list(_MEANINGS).index(Condition.TYPE_MONITORED if _is_about_down(cause, facts) else cause.type)
+        return cause.severity != SEVERITY_CRITICAL, rank, not facts.is_replaced(cause.instance)
+
     alarms = [cause for cause in causes if not cause.accepted and cause.reason != RECOVERY_BLOCKED]
-    false = [cause for cause in alarms if cause.status == Condition.STATUS_FALSE or _is_about_down(cause, facts)]
-    false.sort(key=lambda cause: (cause.severity != SEVERITY_CRITICAL, order.index(cause.type)))
-    statements = [_problem(cause, facts) for cause in false[:_MOST_PROBLEMS]]
-    if (further := len(false) - _MOST_PROBLEMS) > 0:
+    false = [
+        cause
+        for cause in alarms
+        if cause.status == Condition.STATUS_FALSE or _is_about_down(cause, facts) or _rejoin_error(cause, facts)
+    ]
+    false.sort(key=urgency)
+    distinct = {problem.text: problem for problem in (_problem(cause, facts) for cause in false)}
+    statements = list(distinct.values())[:_MOST_PROBLEMS]
+    if (further := len(distinct) - _MOST_PROBLEMS) > 0:
         statements.append(_Statement("", f"`primacy findings` and `primacy status --full` list {further} more"))
     if alarms and not any(cause.reason != "anti-flapping" for cause in false):
         unknown = [cause for cause in alarms if cause not in false][:1]
@@ -266,7 +292,12 @@ def _accepted(cause: Condition, facts: ClusterFacts) -> _Statement:
 def _is_about_down(cause: Condition, facts: ClusterFacts) -> bool:
     """Return whether a cause is a server that is down. Probes of such a server back off, so its reading may be old."""
     is_unread = cause.type == Condition.TYPE_MONITORED and cause.reason in ("server-down", "no-evidence")
-    return is_unread and facts.down(cause.instance) is not None
+    is_dead = cause.reason.startswith("dead-primary") and facts.is_replaced(cause.instance)  # With its replicas.
+    return (is_unread or is_dead) and facts.down(cause.instance) is not None
+
+
+def _rejoin_error(cause: Condition, facts: ClusterFacts) -> str:
+    return facts.rejoin_error(cause.instance) if cause.type == Condition.TYPE_REPLICATING else ""
 
 
 def _problem(cause: Condition, facts: ClusterFacts) -> _Statement:
@@ -275,13 +306,15 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Statement:
         return _Statement("", cause.evidence[:1].upper() + cause.evidence[1:], actions_of(cause.remedy)[:1], True)
     if running is not None and running.kind.attaches and cause.instance == str(running.failed):
         return _Statement(meaning, cause.evidence)
+    if error := _rejoin_error(cause, facts):
+        action = f"remove that cause; then `primacy rejoin {cause.instance}`"
+        return _Statement(meaning, f"the rejoin of {cause.instance} has failed: {error}", [action])
     if not _is_about_down(cause, facts) or (server := facts.down(cause.instance)) is None:
         return _Statement(meaning, cause.evidence, _actions(cause))
 
     text = f"{facts.name_and_site(server)} is down"
-    member = facts.record.member(server.server_uuid) if facts.record else None
     promotion, policy = facts.promotion, facts.policy
-    if member is None or member.role is not Role.DEPOSED or promotion is None or promotion.failed != server.key:
+    if promotion is None or not facts.is_replaced(cause.instance):
         return _Statement(meaning, text, _actions(cause))
     if _loss_of(promotion, facts.history).state is not LossState.PROVEN_NONE:
         remedy = cause.remedy if cause.reason == "server-down" else f"start mysqld at {server.key} with its data"

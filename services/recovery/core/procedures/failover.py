@@ -446,7 +446,12 @@ def _loss_veto(situation: Situation, successor: Instance, loss: Loss) -> Veto | 
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):
         return None  # An operator has declared that its data will not return.
-    return loss_veto(loss, situation.policy)
+    veto = loss_veto(loss, situation.policy)
+    if veto and situation.policy.is_strict and not situation.automatic:  # A blocker has its own remedy.
+        scope = situation.snapshot.scope_argument(situation.primary.cluster_id)
+        remedy = f"`primacy policy set {scope} --durability async --reason WHY` accepts the loss; raise it again later"
+        return veto[0], f"{veto[1]}: {remedy}"
+    return veto
 
 
 def _no_candidate(situation: Situation, choice: Choice) -> Plan:

@@ -146,7 +146,7 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
     if run.terms.start_replication and plan.successor not in primary.sources and not of_target.has_account:
         raise Abort(
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
-            " password file, or ask for a switchover that does not start replication there"
+            " password file, or leave it without replication: --no-start"
         )
     take_choice(run, plan)
     require_acknowledgers(run)

@@ -82,7 +82,7 @@ def _members(context: ChangeContext) -> list[Instance]:
         try:
             members.append(context.answering(known.key))
         except Refused as refused:
-            remedy = f"every member must take part: start it, or `primacy forget {known.key}`"
+            remedy = f"every member must take part: start it; if it is permanently gone: `primacy forget {known.key}`"
             raise Refused(refused.refusal, f"{refused.reason}; {remedy}") from None
         if known.flavor is not primary.flavor:
             raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {known.key} and {primary.key} are of different flavors")
