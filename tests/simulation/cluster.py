@@ -81,7 +81,8 @@ class Cluster:
         """Yield the replicas with a source in another subcluster, apart from one of each standby below the primary."""
         followed: set[str] = set()
         for member, name in self.subclusters.items():
-            source = self.world.server_at(member.channel.info.source) if member.channel.replicates else None
+            replicates = member.running and member.channel.replicates
+            source = self.world.server_at(member.channel.info.source) if replicates else None
             if source is not None and self.subclusters[source] != name and member not in self.strays:
                 if source is not self.published or name in followed:
                     yield f"{member} of {name} follows {source}"

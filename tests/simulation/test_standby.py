@@ -49,6 +49,22 @@ def test_a_standby_follows_a_failover_and_replaces_its_own_primary() -> None:
 
 
 @pytest.mark.parametrize("flavor", Flavor)
+def test_a_standby_follows_a_failover_that_its_own_primary_has_missed(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, _, s1, *_ = fleet.clusters[0].members
+        with fleet.world.cut(p.host), fleet.world.cut(s1.host):
+            p.kill()
+            s1.kill()
+            fleet.checker.on_fault()
+            assert await _has_sources(fleet, {"s2": "r1", "s3": "s2"})
+        p.start()
+        s1.start()
+        fleet.checker.on_fault()
+
+    run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3 s3@dc3)", flavor=flavor, standby_site="dc3")
+
+
+@pytest.mark.parametrize("flavor", Flavor)
 def test_no_replica_is_moved_below_a_member_with_errant_transactions(flavor: Flavor) -> None:
     async def script(fleet: Fleet) -> None:
         p, _, s1, s2 = fleet.clusters[0].members

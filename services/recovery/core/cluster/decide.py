@@ -382,7 +382,9 @@ def _beside(members: Members, action: Action, decision: Decision) -> None:
         (decision.fences if action.is_fence else decision.cancels_repairs).append(action.server)
     if action.is_reported:
         blocked = _blocker(members.state, action)
-        if blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN and action.kind is not None:
+        is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
+        # A change may be why a failover is refused. For any other recovery that is refused, it may be the repair.
+        if is_next and action.kind and (action.kind.counts_as_promotion or _obstacle(members, action) is None):
             decision.cancels_changes.append(action.server)
         if running.failed != action.server:
             _wait(members, action, blocked, decision)
