@@ -63,6 +63,7 @@ _forgotten_from_proto = mapping(ForgottenMember, journal_pb2.ForgottenMember)[1]
 def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEntry:
     """Return what discovery needs of the record of a cluster."""
     primary = record.primary
+    former_uuids = {former.server_uuid for former in primary.former}
     return DirectoryEntry(
         cluster_id=primary.cluster_id,
         alias=primary.alias,
@@ -76,8 +77,12 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
         replica_uuids=tuple(
             member.server_uuid.lower()
             for member in record.members
-            if record.upstreams and member.role == member.ROLE_REPLICA
-            if all(former.server_uuid != member.server_uuid for former in primary.former)
+            if record.upstreams and member.role == member.ROLE_REPLICA and member.server_uuid not in former_uuids
+        ),
+        forgotten_primary_uuids=tuple(
+            server.server_uuid.lower()
+            for server in record.forgotten
+            if record.upstreams and server.server_uuid in former_uuids
         ),
         drained=tuple(
             (key_from_proto(server.endpoint), Downtime(server.owner, server.reason, end_time, is_drain=True))

@@ -116,8 +116,13 @@ class Cluster:
             if any(not is_report(row) for row in missing):  # A member with a filter may have been promoted.
                 yield f"{primary} lacks imported rows"
         for member in self.members:
-            if member is not primary and (member not in self.strays or member.channel.replicates):
+            if member is not primary and (member not in self.strays or self._has_returned(member)):
                 yield from self._defects_of(member, primary)
+
+    def _has_returned(self, stray: Server) -> bool:
+        """Return whether a stray replicates again; the import that it had as the primary does not count."""
+        imported = [server.key for server in self.upstream.members] if self.upstream is not None else []
+        return stray.channel.replicates and not (stray.data.channel and stray.data.channel.source in imported)
 
     def _defects_of(self, replica: Server, primary: Server) -> Iterator[str]:
         info = replica.data.channel

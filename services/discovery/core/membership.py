@@ -40,6 +40,7 @@ class KnownPrimaries:
         self._by_id = {entry.cluster_id: entry for entry in entries}
         self._members = {uuid: entry.cluster_id for entry in self._by_id.values() for uuid in entry.member_uuids}
         self._present = {entry.server_uuid: entry.cluster_id for entry in self._by_id.values() if entry.server_uuid}
+        self._importers = {uuid: entry for entry in self._by_id.values() for uuid in entry.forgotten_primary_uuids}
 
     def with_changed(self, entries: Iterable[DirectoryEntry]) -> KnownPrimaries:
         """Return the directory with changed entries."""
@@ -48,6 +49,13 @@ class KnownPrimaries:
     def cluster_of(self, server_uuid: str) -> str | None:
         """Return the cluster of which a server is the primary, or else another member."""
         return self._present.get(server_uuid) or self._members.get(server_uuid)
+
+    def upstreams_entry(self, server_uuid: str) -> DirectoryEntry | None:
+        """Return the entry with the upstreams that a server may have.
+
+        A primary that was forgotten can return with them, and must not count as a replica of their source.
+        """
+        return self.entry(self.cluster_of(server_uuid) or "") or self._importers.get(server_uuid)
 
     @property
     def primaries(self) -> dict[InstanceKey, str]:
@@ -146,7 +154,7 @@ class Membership:
         These are the channels that the record lists, and any that a writable primary receives from. The positions are
         left out: no rule compares them, and each would count as a change of the server.
         """
-        entry = self._directory.entry(self._directory.cluster_of(server.server_uuid) or "")
+        entry = self._directory.upstreams_entry(server.server_uuid)
         if entry is None or not (entry.upstreams or server.upstreams or server.server_uuid == entry.server_uuid):
             return server
         is_primary = server.server_uuid == entry.server_uuid and server.read_only is False and server.group is None

@@ -117,6 +117,7 @@ class DirectoryEntry:
         endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
         replica_uuids: The replicas that never were its primary, so that no power cut can restore an upstream there;
             only listed if the cluster has upstreams.
+        forgotten_primary_uuids: Its former primaries that were forgotten; only listed if it has upstreams.
         drained: The drained servers other than the primary, with their downtimes.
     """
 
@@ -130,6 +131,7 @@ class DirectoryEntry:
     upstreams: tuple[Upstream, ...] = ()
     member_endpoints: tuple[InstanceKey, ...] = ()
     replica_uuids: tuple[str, ...] = ()
+    forgotten_primary_uuids: tuple[str, ...] = ()
     drained: tuple[tuple[InstanceKey, Downtime], ...] = ()
 
 
