@@ -117,6 +117,7 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(1007246, Violation.AVOIDABLE_LOSS, id="a filtered replica replaces a primary that has more"),
         pytest.param(1008023, Violation.USELESS_REMEDY, id="an import that was not accepted is lost with its server"),
         pytest.param(1009047, Violation.FOREIGN_CHANGE, id="a forgotten primary returns with its import"),
+        pytest.param(1011039, Violation.USELESS_REMEDY, id="a repeated fence has an outdated reading of semi-sync"),
         pytest.param(1102060, Violation.FALSE_NO_LOSS, id="a left-over channel opens the gate of a replaced primary"),
         pytest.param(3112, Violation.SILENT_LOSS, id="a power cut undoes a failover, which looks like a promotion"),
         pytest.param(4502, Violation.FALSE_HEALTHY, id="a rebuilt MariaDB server lacks what a delayed replica needs"),
