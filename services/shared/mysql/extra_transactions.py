@@ -153,11 +153,14 @@ def _extra_positions(former: Instance, present: Instance) -> MariadbGtidSet | No
 
 
 def newest_by_server(positions: str) -> dict[tuple[int, int], int]:
-    """Return the highest sequence number in a list of MariaDB positions, by domain and server ID."""
+    """Return the highest sequence number in a list of MariaDB positions, by domain and server ID.
+
+    A computed set may also have ranges, as `MariadbGtidSet` writes them.
+    """
     newest: dict[tuple[int, int], int] = {}
     for position in "".join(positions.split()).split(","):
         if position:
-            domain, server, number = (int(part) for part in position.split("-"))
+            domain, server, *_, number = (int(part) for part in position.split("-"))
             newest[domain, server] = max(number, newest.get((domain, server), 0))
     return newest
 

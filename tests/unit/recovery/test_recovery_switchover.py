@@ -10,15 +10,18 @@ from typing import Any, Final
 import pytest
 
 from services.recovery.core.commands import ApplierCommand, Command
+from services.recovery.core.engine import dry_run
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
@@ -30,8 +33,11 @@ from tests.support.recovery.topologies import (
     P,
     gtids,
     key,
+    mariadb_primary,
+    mariadb_replica,
     primary,
     replica,
+    snapshot,
     uuid,
 )
 
@@ -473,3 +479,11 @@ def test_co_primaries_exchange_their_roles_and_keep_their_channels() -> None:
 def test_co_primary_is_replaced_only_by_its_passive_partner() -> None:
     assert "has the co-primary a:3306" in run(pair(), Terms(successor=key("b"))).error
     assert "may take writes too" in run(pair(read_only=False, super_read_only=False)).error
+
+
+def test_plan_accepts_a_mariadb_primary_that_was_read_during_a_commit() -> None:
+    committing = mariadb_primary(reading=READ, mariadb_gtid_state=MariadbGtidState("", "0-1-101"))
+    read_later = mariadb_replica("a", 105, io_state=ThreadState.ON, lag=timedelta())
+    situation = Situation(snapshot=snapshot(committing, read_later), failed=P, kind=RecoveryKind.SWITCHOVER, now=NOW)
+
+    assert dry_run.plan(situation).successor == key("a")
