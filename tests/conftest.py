@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 
 import services
 from services.shared.runtime.values import CONFIG_VARIABLE
-from tests.support.lab import Lab
+from tests.support.lab import Flavor, Lab
 
 # How long an example takes says more about the machine than about the code.
 _SEARCH = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False, database=None)
@@ -32,6 +32,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in unit_tests:
         item.add_marker(pytest.mark.quick)
     items.sort(key=lambda item: item in unit_tests)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the MariaDB variant of a test on real servers, so that `make test-versions` runs it on each version."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if parameters.get("flavor") is Flavor.MARIADB and item.get_closest_marker("mysql"):
+        item.add_marker(pytest.mark.mariadb)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
