@@ -76,8 +76,8 @@ def indent(lines: Sequence[Line], by: int = 2) -> list[Line]:
 COLUMNS: Final = 80
 ROWS: Final = 23
 """A terminal has 24, and the prompt takes one."""
-_WORD: Final = re.compile(r"(?:`[^`]*`|\d (?:ms|s|min|h)\b|[^ ])+")
-"""A command between backticks counts as one word, so that it can be copied from one line. So does a duration."""
+_WORD: Final = re.compile(r"(?:`[^`]*`|\d (?:ms|s|min|h)\b|-\d\d \d\d:|[^ ])+")
+"""A command between backticks counts as one word, so that it can be copied from one line. So do durations and times."""
 
 
 def wrapped(lines: Iterable[Line], hang: int = 2) -> list[Line]:

@@ -125,7 +125,7 @@ async def as_json(ask: Ask, line: str) -> Any:
 async def test_what_is_told_is_listed_until_it_is_taken_back(
     ask: Ask, begin: str, listed: str, end: str, text: str
 ) -> None:
-    assert re.fullmatch(r".+ (lasts until|now) .+\.\n", await ask(begin))
+    assert re.fullmatch(r".+ (lasts until|now) .+\.\n", (await ask(begin)).replace("\n  ", " "))
     await ask(end)
     told = await as_json(ask, begin + " --owner ops")
     assert told["written"]["owner"] == "ops"
@@ -133,7 +133,7 @@ async def test_what_is_told_is_listed_until_it_is_taken_back(
     ((plural, items),) = found.items()
     assert items == [told]
     assert (await ask(listed)).startswith(text)
-    sentence = await ask(end)
+    sentence = (await ask(end)).replace("\n  ", " ")
     assert re.fullmatch(r".+ (has ended|was deleted|no longer .+|has its default again)\.\n", sentence)
     assert (await as_json(ask, listed))[plural] == []
     await ask(end, code=3)
