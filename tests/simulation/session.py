@@ -428,6 +428,9 @@ class ModelSession(port.Session):
 
         return self._look(sessions)
 
+    def has_waiting_commits(self) -> bool:
+        return self._look(lambda server: bool(server.waiting_commits))
+
     def wait_cause(self) -> WaitCause | None:
         return self._look(rows.wait_cause)
 

@@ -126,6 +126,25 @@ def test_strict_pair_without_its_replica_is_never_writable(flavor: Flavor) -> No
     run(script, "p@dc1 -> r1@dc2", STRICT, flavor)
 
 
+@pytest.mark.parametrize("wake_up_s", [0.2, 5])
+def test_lower_durability_releases_a_commit_whose_thread_runs_late(wake_up_s: float) -> None:
+    async def script(fleet: Fleet) -> None:
+        primary, replica = fleet.clusters[0].members
+        replica.kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(5)
+        assert primary.waiting_commits
+
+        primary.wake_up_s = wake_up_s
+        first = min(primary.waiting_commits)
+        assert await fleet.workstation.run("policy set fleet --durability semi-sync")
+
+        assert await fleet.world.until(lambda: first not in primary.waiting_commits, 8)
+        primary.wake_up_s = 0
+
+    run(script, "p@dc1 -> r1@dc2", STRICT)
+
+
 @pytest.mark.parametrize(
     ("labels_query", "successor"),
     [("SELECT site AS data_center; SELECT missing AS region", "r2.dc1"), ("SELECT missing AS data_center", "p.dc1")],

@@ -8,6 +8,7 @@ from services.recovery.core.operations import (
     Operation,
     ReleaseCommits,
     SetChannelTimers,
+    SetSemiSync,
     StartReplica,
     StopReplica,
 )
@@ -15,6 +16,7 @@ from services.recovery.core.positions import applied_all
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
+from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import ServerTimeout
 from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.topology.channel import ThreadState
@@ -24,7 +26,7 @@ def configure(work: AnyWork) -> StepResult:
     """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
     step = work.command.step
     for index, operation in enumerate(step.operations):
-        if risk := _risk_to_relay_log(work, operation):
+        if risk := _risk_to_relay_log(work, operation) or _risk_to_released_commits(work, operation):
             raise StepFailed(risk, step.operations[index:])
         try:
             if isinstance(operation, ReleaseCommits) and not work.session.dialect.mariadb:
@@ -68,3 +70,16 @@ def _risk_to_relay_log(work: AnyWork, operation: Operation) -> str:
     if operation == StopReplica() or (isinstance(operation, SetChannelTimers) and not applies):
         return "" if applied_all(when_applied(work, source), source) else "it has not applied its relay log"
     return why_not_reconnect(state, source)
+
+
+def _risk_to_released_commits(work: AnyWork, operation: Operation) -> str:
+    """Let the commits that a step has released end before it enables the wait again; return why they have not.
+
+    Disabling the wait only wakes their threads. On MySQL, a thread that finds it enabled again when it runs continues
+    to wait with its first timeout, which is years under strict durability. Every later commit queues behind it.
+    """
+    enables_wait = isinstance(operation, SetSemiSync) and operation.source
+    if not enables_wait or SetSemiSync(source=False) not in work.command.step.operations:
+        return ""
+    have_ended = any(not work.session.has_waiting_commits() for _ in polls(work.limits.semi_sync))
+    return "" if have_ended else "the released commits have not ended yet, so the wait for replicas stays off"

@@ -603,6 +603,10 @@ class Session(ABC):
         """Return the sessions of applications; none on a MySQL server without a performance schema."""
 
     @abstractmethod
+    def has_waiting_commits(self) -> bool:
+        """Return whether a thread is in the wait for an acknowledgement, also if it was released and has not run."""
+
+    @abstractmethod
     def wait_cause(self) -> WaitCause | None:
         """Return what its writes have been waiting for; None: they do not."""
 

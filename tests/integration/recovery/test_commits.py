@@ -70,6 +70,24 @@ async def commits_wait(server: LabInstance) -> bool:
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
+async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(flavor: Flavor) -> None:
+    async with semi_synchronous("p -> r", flavor) as world:
+        primary = world.fleet.primary
+        world.fleet["r"].kill()
+        commit = asyncio.create_task(primary.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=30))
+        await eventually(partial(commits_wait, primary), within=10)
+        release, wait = SetSemiSync(source=False), SetSemiSync(source=True, timeout=timedelta(seconds=10))
+
+        # In this order, the commit is still in its wait, like one that was released and has not run yet.
+        early = await run_on_primary(world, step_on(known(world, primary), StepKind.CONFIGURE, (wait, release)))
+        assert ("have not ended yet" in early.error, commit.done()) == (True, False)
+
+        result = await run_on_primary(world, step_on(known(world, primary), StepKind.CONFIGURE, (release, wait)))
+        assert result.done, result.error
+        await commit
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.parametrize("kind", [StepKind.FENCE, StepKind.LOCK_OUT, StepKind.BLOCK])
 async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reconnect(
     flavor: Flavor, kind: StepKind

@@ -97,6 +97,8 @@ class Server:
         has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
+        wake_up_s: Time until the thread of a released commit runs. If its wait applies again by then, it continues to
+            wait, until its first deadline.
         gate_until_s: Until then its agent refuses all new connections except those of primacy.
         lock_keeper: The session of `KeepReadLock`.
         refused_s: When that session last killed a writer.
@@ -109,6 +111,7 @@ class Server:
         commit_count: Commits that have begun and not ended; `read_only` waits for them.
         blocker_count: Pending statements behind which new writes queue.
         shows_super_read_only: A statement that sets it is pending. It shows as ON meanwhile, and `read_only` as OFF.
+        waiting_commits: The positions in the history of the commits that wait for an acknowledgement.
         acknowledged: How many transactions of the history each replica has acknowledged, by its server ID.
     """
 
@@ -125,6 +128,7 @@ class Server:
     is_behind_forwarder: bool = False
     is_shutting_down: bool = False
     has_lost_data: bool = False
+    wake_up_s: float = 0.0
     stalled: WaitCause | None = None
     gate_until_s: float = 0.0
     offer: Sequence[Transaction] = ()
@@ -146,6 +150,7 @@ class Server:
     connection_ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
     sessions: list[Session] = field(default_factory=list)
     dumps: list[Dump] = field(default_factory=list)
+    waiting_commits: set[int] = field(default_factory=set)
     acknowledged: dict[int, int] = field(default_factory=dict)
     _tasks: dict[asyncio.Task[Any], None] = field(default_factory=dict)
 
@@ -393,8 +398,16 @@ class Server:
             is_killed = session is not None and not session.is_open and self.release.kill_ends_wait
             return self._is_acknowledged(count) or not (variables.source_enabled and self.semi_sync_on) or is_killed
 
-        if not await world.until(has_ended, variables.timeout_s):
-            self.semi_sync_on = False
+        deadline_s = world.now_s + variables.timeout_s
+        self.waiting_commits.add(count)
+        try:
+            while not has_ended():
+                if not await world.until(has_ended, deadline_s - world.now_s):
+                    self.semi_sync_on = False
+                elif self.wake_up_s:
+                    await asyncio.sleep(self.wake_up_s)
+        finally:
+            self.waiting_commits.discard(count)
         self.unacknowledged_count += not self._is_acknowledged(count)
         await world.until(lambda: self.runs)
 

@@ -804,6 +804,10 @@ def application_activity(session: SqlSession) -> list[ApplicationSession]:
     ]
 
 
+def has_waiting_commits(session: SqlSession) -> bool:
+    return any(_new_word(row) == "source_wait_sessions" and int(row["Value"]) for row in session.query(_STATUS)[0])
+
+
 def wait_cause(session: SqlSession) -> WaitCause | None:
     return commit_waits.wait_cause(session.query(commit_waits.select_sessions(session.dialect))[0], log_locked=True)
 
