@@ -255,6 +255,8 @@ local function follow(gateway, path)
         logged = problem
         core.msleep(RETRY_MS)
     end
+    -- During a reload both processes listen, so the new one may use this relay. Its stream would never end.
+    core.backends.primacy_gateways.servers[gateway]:shut_sess()
 end
 
 local function finish_start()

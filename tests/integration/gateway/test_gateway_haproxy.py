@@ -80,6 +80,7 @@ class _Site:
     running: list[AsyncExitStack]
     gateways: list[int]
     proxy: HaProxy
+    relay_port: int
     state_file: Path
     writer: _Application
     reader: _Application
@@ -106,7 +107,7 @@ async def _site(host: str = HOST) -> AsyncIterator[_Site]:
         stack.push_async_callback(writer.close)
         stack.push_async_callback(reader.close)
         await writer.moves_to(servers[0])
-        yield _Site(servers, nodes, running, ports, proxy, directory / "routes", writer, reader)
+        yield _Site(servers, nodes, running, ports, proxy, entry + 2, directory / "routes", writer, reader)
 
 
 async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_another_one() -> None:
@@ -219,8 +220,21 @@ async def test_cut_off_site_stops_before_the_failure_timeout_and_lost_quorum_sto
         await site.writer.moves_to(replica)
 
 
+@asynccontextmanager
+async def _stream_through_relay(site: _Site) -> AsyncIterator[None]:
+    """Open a stream of routes, as the script of a new process does if it reaches the relay of the old one."""
+    reader, writer = await asyncio.open_connection(HOST, site.relay_port)
+    with closing(writer):
+        gateway = site.proxy.servers_up("primacy_gateways")[0]
+        writer.write(
+            f"GET /routes/{CLUSTER} HTTP/1.0\r\nHost: localhost\r\nPrimacy-Gateway: {gateway}\r\n\r\n".encode()
+        )
+        assert b" 200 " in await reader.readline()
+        yield
+
+
 async def test_process_before_a_reload_closes_its_sessions_on_a_former_primary_and_ends() -> None:
-    async with _site() as site:
+    async with _site() as site, _stream_through_relay(site):
         old_process = site.proxy.reload()
         await eventually(lambda: "stopped" in site.proxy.log, within=20)
         await site.writer.stays_on(site.servers[0], 1.5)
