@@ -272,13 +272,17 @@ class ClusterView:
         return durability is not None and durability.is_strict and never_falls_back(primary.semi_sync)
 
     @cached_property
-    def rejoin_source(self) -> Instance | None:
-        """The server below which others return: the primary, or else the writable one of two co-primaries."""
-        return self.primary or next((server for server in self.in_order() if server.co_primary and server.leads), None)
+    def active_primary(self) -> Instance | None:
+        """The server that imports, and below which others rejoin: the primary, or else a writable co-primary.
+
+        Of two writable co-primaries, it is the one with an upstream, or else the first.
+        """
+        writers = (server for server in self.in_order() if server.co_primary and server.leads)
+        return self.primary or max(writers, key=lambda server: bool(server.upstreams), default=None)
 
     def after_upgrade(self, server: Instance, remedy: str) -> str:
         """Return a remedy that makes a server a replica of the primary, preceded by an upgrade if it needs one."""
-        wanted = self.rejoin_source.version_numbers if self.rejoin_source is not None else ()
+        wanted = self.active_primary.version_numbers if self.active_primary is not None else ()
         if self.context.allows_older_replicas or not () < server.version_numbers < wanted:
             return remedy
         return f"upgrade {server.key} to version {'.'.join(map(str, wanted))}, that of the primary; then {remedy}"

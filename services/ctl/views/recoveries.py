@@ -227,7 +227,7 @@ def _acknowledged(recovery: pb.Recovery) -> list[Line]:
     if not recovery.HasField("acknowledgement"):
         if recovery.kind in _NEVER_FLAPPING and recovery.state == pb.Recovery.STATE_SUCCEEDED:
             return []
-        return [line(dim(f"not acknowledged: `primacy acknowledge {recovery.recovery_id} --reason …`"))]
+        return [line(dim(f"not acknowledged: `primacy acknowledge {recovery.recovery_id} --reason WHY`"))]
     note = recovery.acknowledgement
     return [line(strong("acknowledged"), f" by {note.owner} at {time_text(note.acknowledge_time)}: {note.reason}")]
 

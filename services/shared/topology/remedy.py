@@ -15,3 +15,8 @@ _SEPARATOR: Final = re.compile(rf"; (?:or |(?=if |otherwise )){_OUTSIDE_COMMANDS
 def actions_of(remedy: str) -> list[str]:
     """Return the actions of a remedy, each a whole clause, the recommended one first; none if it is empty."""
     return _SEPARATOR.split(remedy) if remedy else []
+
+
+def durability_command(scope: str, level: str, *options: str) -> str:
+    """Return the command that sets the durability of a cluster, between backticks; see `Cluster.scope_argument`."""
+    return " ".join((f"`primacy policy set {scope} --durability {level}", *options, "--reason WHY`"))

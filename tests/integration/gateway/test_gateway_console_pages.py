@@ -260,7 +260,7 @@ def _accepting(node: ScriptedNode) -> ScriptedNode:
 
 _REPLICA = "shop-2.prod.example.net:3306"
 _REMEDIES = {
-    "acknowledge --all --reason …": "Acknowledge",
+    "acknowledge --all --reason WHY": "Acknowledge",
     f"failover shop --to {_REPLICA}": "StartFailover",
     f"recover {_REPLICA}": "StartRecovery",
     f"rejoin {_REPLICA}": "StartRejoin",

@@ -49,7 +49,7 @@ def test_columns_lose_no_text(rows: list[list[str]]) -> None:
 
 
 def test_long_line_is_broken_between_words_and_keeps_commands_and_moods() -> None:
-    command = "`primacy acknowledge 6183bdea --reason …`"
+    command = "`primacy acknowledge 6183bdea --reason WHY`"
     first, second = wrapped([line("  ", bad("word " * 10 + command), " ends it")])
 
     assert (plain(first), plain(second)) == ("  " + "word " * 9 + "word", f"    {command} ends it")

@@ -24,6 +24,7 @@ from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChan
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
+from services.shared.topology.remedy import durability_command
 from services.shared.topology.server import Flavor, GroupMemberState, GroupState
 from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
@@ -265,7 +266,7 @@ def _return_to_group(member: Instance) -> str:
 
 
 def _unblock_commits(view: ClusterView) -> str:
-    lower = f"`primacy policy set {view.cluster.scope_argument} --durability async --reason …`"
+    lower = durability_command(view.cluster.scope_argument, "async")
     return f"start or repair a replica that acknowledges; or accept unprotected writes: {lower}"
 
 
@@ -275,7 +276,7 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
         if durability is not None and primary.group is None:
             if cause := why_not_in_force(durability, primary, view.in_order()):
                 level = value_text(durability)
-                plan = f"`primacy policy set {view.cluster.scope_argument} --durability {level} --plan --reason …`"
+                plan = durability_command(view.cluster.scope_argument, level, "--plan")
                 remedy = _unblock_commits(view) if state.lacks_replicas else f"{plan} shows what is missing"
                 yield Seen(primary.key, f"durability is {level}, but {cause}", remedy)
             continue
@@ -290,9 +291,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             remedy = "repair the replicas, or enable semi-synchronous replication on more of them"
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
-            level = "semi-sync" if count else "async"
-            accept = f"primacy policy set {view.cluster.scope_argument} --durability {level}"
-            remedy = f"restore its semi-synchronous settings; if the change is intended: `{accept} --reason …`"
+            accept = durability_command(view.cluster.scope_argument, "semi-sync" if count else "async")
+            remedy = f"restore its semi-synchronous settings; if the change is intended: {accept}"
         yield Seen(primary.key, f"{required} of its replicas should acknowledge each commit, but {cause}", remedy)
 
 
@@ -345,7 +345,7 @@ def broken(view: ClusterView) -> Iterator[Seen]:
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
     """Yield a restored former primary: its threads run, but they discard the events with its own server ID."""
-    primary = view.rejoin_source
+    primary = view.active_primary
     # The reading of a writable co-primary may be older than what the primary has received from it.
     if primary is None or (primary.sources and replica.takes_writes) or channel is not replica.channels[0]:
         return
@@ -422,7 +422,7 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
 
 def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
     """Return how a server gets below the primary; a former primary may have sent it transactions that were lost."""
-    primary = view.rejoin_source
+    primary = view.active_primary
     extra = extra_of(replica, primary) if primary else None
     is_incomparable = primary is not None and extra is None and replica.mariadb_gtid_state is not None
     if is_incomparable or (extra and (upstream is None or not upstream.sources)):
@@ -484,7 +484,7 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
 def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, bool]]:
     """Yield the servers that respond, accept no writes and have no source, and whether each is a former primary."""
     former = {recovery.failed_server_uuid for recovery in view.context.recoveries if recovery.failed_server_uuid}
-    if view.rejoin_source is None or not view.rejoin_source.leads:
+    if view.active_primary is None or not view.active_primary.leads:
         return
     for instance in view.in_order():
         if instance.key == view.cluster.primary or view.sources[instance.key] or instance.leads:
@@ -496,8 +496,8 @@ def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, boo
 def can_rejoin(view: ClusterView) -> Iterator[Seen]:
     for instance, was_primary in _read_only_without_source(view):
         if was_primary and not view.only_on(instance):  # Errant transactions have their own notice.
-            assert view.rejoin_source is not None
-            description = f"it was the primary before {view.rejoin_source.key} and has not replicated since then"
+            assert view.active_primary is not None
+            description = f"it was the primary before {view.active_primary.key} and has not replicated since then"
             yield Seen(instance.key, description, _way_back(instance, None, view))
 
 

@@ -10,12 +10,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
 
 
-def _importer(view: ClusterView) -> Instance | None:
-    """Return the server on which upstreams run: the primary, or a writable one of two co-primaries."""
-    writers = (server for server in view.in_order() if server.co_primary and server.leads)
-    return view.primary or max(writers, key=lambda server: bool(server.upstreams), default=None)
-
-
 def _left_behind(server: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
     accept, remove = (command_for(verb, view.name, channel) for verb in ("accept", "remove"))
     remedy = f"{accept} continues it on the primary; or {remove}"
@@ -27,7 +21,7 @@ def _without_server(view: ClusterView) -> Iterator[Seen]:
     for upstream in view.cluster.upstreams:
         if upstream.state is not UpstreamState.FOUND or any(channel_of(server, upstream) for server in view.in_order()):
             continue
-        if (primary := _importer(view)) is not None and primary.server_uuid != upstream.server_uuid:
+        if (primary := view.active_primary) is not None and primary.server_uuid != upstream.server_uuid:
             yield _left_behind(primary, upstream.channel, view)
 
 
@@ -39,7 +33,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
         for channel in server.upstreams:
             upstream, accept = recorded.get(channel.name), command_for("accept", view.name, channel)
             state = UpstreamState.FOUND if upstream is None else upstream.state
-            if server is not _importer(view):
+            if server is not view.active_primary:
                 if state is UpstreamState.FOUND:
                     yield _left_behind(server, channel, view)
             elif state is UpstreamState.REMOVED:
@@ -57,7 +51,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
 
 def not_running(view: ClusterView) -> Iterator[Seen]:
     """Report the accepted upstreams from which a working primary does not import, or only late."""
-    primary = _importer(view)
+    primary = view.active_primary
     if primary is None or not primary.leads:
         return
     for upstream in view.cluster.upstreams:

@@ -66,7 +66,7 @@ def _too_recent(context: GateContext, concerns: Callable[[Recovery], bool], reas
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
                 reason.format(remaining=_remaining(until - context.now)),
-                f"`primacy acknowledge {recovery.recovery_id} --reason …` ends the hold",
+                f"`primacy acknowledge {recovery.recovery_id} --reason WHY` ends the hold",
                 until,
             )
     return None
@@ -88,7 +88,7 @@ def brake(finding: Finding, context: GateContext) -> Closed | None:
         BlockerKind.BRAKE,
         f"{context.brake.count} automatic recoveries started within {value_text(context.brake.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
-        "check them; then `primacy acknowledge --all --reason …` ends the pause",
+        "check them; then `primacy acknowledge --all --reason WHY` ends the pause",
         until,
     )
 
@@ -149,7 +149,7 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
     if last is not None:  # The journal only explains the pause, and may have evicted that recovery.
         named = last.recovery.recovery_id
         outcome = f"recovery {named} {last.recovery.state.value}: {last.recovery.error or 'it has not lasted'}"
-    acknowledge = f"`primacy acknowledge {named} --reason …`"
+    acknowledge = f"`primacy acknowledge {named} --reason WHY`"
     if until == UNTIL_ACKNOWLEDGED:
         return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, f"{acknowledge} allows the next attempt")
     return Closed(

@@ -178,7 +178,7 @@ def remedy_of(scope: Scope | None, registry: Registry) -> str:
     """
     if scope is None:
         return "recovery.policy = act allows recoveries by this node"
-    return f"`primacy policy set {_name(scope, registry) or 'fleet'} --mode act --reason …` allows recoveries"
+    return f"`primacy policy set {_name(scope, registry) or 'fleet'} --mode act --reason WHY` allows recoveries"
 
 
 def policy(_: Finding, context: GateContext) -> Closed | None:
@@ -199,7 +199,7 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
     return Closed(
         BlockerKind.RECOVERIES_DISABLED,
         f"automatic recoveries are disabled for all clusters by {author(setting.written)}",
-        "`primacy setting set recoveries on --reason …` enables them",
+        "`primacy setting set recoveries on --reason WHY` enables them",
         by=setting.written.owner,
     )
 

@@ -15,6 +15,7 @@ from services.recovery.core.situation import instance_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.remedy import durability_command
 
 
 def of_two_writers(members: Members, primary: Server, rival: Server) -> tuple[str, str]:
@@ -125,18 +126,20 @@ def _of_loss(policy: Policy, action: Action, scope: str) -> str:
     """Return how an operator accepts the loss for which a failover is refused."""
     start, is_strict = f"start {action.server} with its data", policy.durability and policy.durability.is_strict
     warning = ""
-    if is_strict or policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
-        option = "--durability async" if is_strict else "--loss availability-first"
-        if policy.fence_required and not is_strict:  # No policy may have both.
+    if is_strict:
+        accept = durability_command(scope, "async")
+    elif policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
+        option = "--loss availability-first"
+        if policy.fence_required:  # No policy may have both.
             option += " --no-fence"
             warning = f", and promotes without a fence: first make sure that {action.server} takes no writes"
-        accept = f"policy set {scope} {option} --reason WHY"
+        accept = f"`primacy policy set {scope} {option} --reason WHY`"
     elif action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
-        accept = f"failover {action.server}"
+        accept = f"`primacy failover {action.server}`"
     else:
         start = f"start {action.server} or its silent replicas"
-        accept = f"{'recover' if action.is_reported else 'failover'} {action.server}"
-    return f"{start}; or `primacy {accept}` gives up what no replica has{warning}"
+        accept = f"`primacy {'recover' if action.is_reported else 'failover'} {action.server}`"
+    return f"{start}; or {accept} gives up what no replica has{warning}"
 
 
 def _of_other_writer(members: Members, action: Action) -> str:

@@ -204,10 +204,10 @@ def _automation_problems(
 ) -> Iterator[Condition]:
     if (switch := registry.recoveries_off) is not None:
         evidence = f"automatic recoveries are switched off by {author(switch.written)}"
-        yield not_ready("recoveries-off", evidence, "`primacy setting set recoveries on --reason …`")
+        yield not_ready("recoveries-off", evidence, "`primacy setting set recoveries on --reason WHY`")
     if paused_until is not None:
         evidence = f"after too many automatic recoveries, further ones are paused until {moment(paused_until)}"
-        yield not_ready("brake", evidence, "check them, then run `primacy acknowledge --all --reason …`")
+        yield not_ready("brake", evidence, "check them, then run `primacy acknowledge --all --reason WHY`")
     if not any(report.holds_lease for report in view.reports):
         evidence = "no node is known to hold the lease that a recovery needs"
         yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)

@@ -32,6 +32,7 @@ from services.shared.registry.policy import Durability
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.remedy import durability_command
 
 DEFAULT_DOWNTIME: Final = timedelta(hours=12)
 _LEAST_EXTENSION: Final = timedelta(minutes=10)
@@ -161,7 +162,7 @@ def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceK
         return ""
     drained = ", ".join(map(str, sorted(situation.policy.drained - {place.primary.key})))
     scope = situation.snapshot.scope_argument(place.record.cluster_id)
-    lowering = f"`primacy policy set {scope} --durability async --reason WHY`"
+    lowering = durability_command(scope, "async")
     remedy = f"undrain {drained} first" if drained else f"add a replica, or accept a possible loss with {lowering}"
     return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
 

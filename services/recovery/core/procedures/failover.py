@@ -66,6 +66,7 @@ from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.remedy import durability_command
 
 DEADLINE: Final = timedelta(minutes=5)
 """How long a failover waits for appliers that make progress while another replica could be promoted, if policy puts
@@ -449,7 +450,7 @@ def _loss_veto(situation: Situation, successor: Instance, loss: Loss) -> Veto | 
     veto = loss_veto(loss, situation.policy)
     if veto and situation.policy.is_strict and not situation.automatic:  # A blocker has its own remedy.
         scope = situation.snapshot.scope_argument(situation.primary.cluster_id)
-        remedy = f"`primacy policy set {scope} --durability async --reason WHY` accepts the loss; raise it again later"
+        remedy = f"{durability_command(scope, 'async')} accepts the loss; raise it again later"
         return veto[0], f"{veto[1]}: {remedy}"
     return veto
 

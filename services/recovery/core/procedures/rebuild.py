@@ -22,6 +22,7 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.remedy import durability_command
 
 _SHORT_WAIT: Final = timedelta(minutes=1)
 _FIRST_CLONE: Final = (8, 0, 17)
@@ -113,8 +114,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if donor is primary and _commits_wait(primary, situation):
         reason = (
             f"{primary.key} is the only donor, and no copy completes while its commits wait for a replica: start"
-            f" another replica, or `primacy policy set {scope} --durability async --reason WHY`"
-            " until the rebuild ends"
+            f" another replica, or {durability_command(scope, 'async')} until the rebuild ends"
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
@@ -151,8 +151,7 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
         scope = situation.snapshot.scope_argument(primary.cluster_id)
         return PlanRefusal.VETO, (
             f"commits on {primary.key} would wait for {server.key} during the copy:"
-            f" add a replica that acknowledges, or `primacy policy set {scope} --durability async"
-            " --reason WHY` until the rebuild ends"
+            f" add a replica that acknowledges, or {durability_command(scope, 'async')} until the rebuild ends"
         )
     return None
 

@@ -28,6 +28,7 @@ from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
+from services.shared.topology.remedy import durability_command
 
 
 def plan_start(context: ChangeContext) -> ChangePlan:
@@ -197,7 +198,7 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     instance = context.instance
     if context.policy.durability is not None:
         scope = context.snapshot.scope_argument(instance.cluster_id)
-        remedy = f"`primacy policy set {scope} --durability LEVEL --reason …`"
+        remedy = durability_command(scope, "LEVEL")
         raise Refused(ChangeRefusal.UNSUPPORTED, f"the durability of its cluster decides this setting: use {remedy}")
     wanted = {"source": context.request.source_side, "replica": context.request.replica_side}
     has = {"source": instance.semi_sync.source_enabled, "replica": instance.semi_sync.replica_enabled}
