@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Annotated, Final
 
@@ -86,7 +86,8 @@ async def topology(
 
     More than ten clusters are listed with one line each, the worst first. SEMI-SYNC is `waits` where commits wait for
     replicas, `acks` on a replica that acknowledges them, and `inactive` if it is enabled but not working. `-` = not
-    applicable, `?` = not known. Problems and unusual settings are noted below each server.
+    applicable, `?` = not known. Upstreams, problems and unusual settings are noted below each server, and standbys
+    below their cluster.
     """
     if snapshot:
         if watch or cluster:
@@ -104,10 +105,14 @@ async def topology(
             chosen = chosen_clusters(known, await _findings(session.suite), name=name, problems=problems, within=within)
             session.renderer.print(clusters_lines(chosen, limit))
             return Exit.OK
-    if not watch:
-        _show(session, output, await _ask(session.suite, cluster))
-        return Exit.OK
-    return await _watch(session.suite, cluster, lambda latest: _show(session, output, latest, clear=True))
+
+    async def show_current() -> None:
+        current = await _ask(session.suite, cluster)
+        directory = await _directory(session.suite) if output is Form.TEXT else ()
+        _show(session, output, current, directory, clear=watch)
+
+    await (_watch(session.suite, show_current) if watch else show_current())
+    return Exit.OK
 
 
 def _from_file(name: str) -> topology_pb2.TopologySnapshot:
@@ -135,12 +140,20 @@ async def _findings(suite: Suite) -> Sequence[analysis_pb2.Finding]:
         return ()
 
 
+async def _directory(suite: Suite) -> Sequence[primary_pb2.Primary]:
+    """Return the published primaries; none if no consensus service responds, so that clusters are still shown."""
+    try:
+        return await list_primaries(suite)
+    except CtlError:
+        return ()
+
+
 async def _ask(suite: Suite, cluster: str) -> topology_pb2.TopologySnapshot:
     request = discovery_pb2.GetTopologyRequest(cluster=cluster)
     return (await suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, request))).snapshot
 
 
-async def _watch(suite: Suite, cluster: str, show: Callable[[topology_pb2.TopologySnapshot], None]) -> Exit:
+async def _watch(suite: Suite, show: Callable[[], Awaitable[None]]) -> None:
     """Show the topology whenever more than the times of readings has changed; limits the rate of updates."""
     request = discovery_pb2.WatchTopologyRequest(separate_readings=True, snapshot_parts=True)
     changed, shown = False, 0.0
@@ -148,15 +161,21 @@ async def _watch(suite: Suite, cluster: str, show: Callable[[topology_pb2.Topolo
         changed = changed or message.WhichOneof("event") != "progress"
         now = asyncio.get_running_loop().time()
         if changed and now - shown >= _LEAST_PAUSE_S:
-            show(await _ask(suite, cluster))
+            await show()
             changed, shown = False, now
-    return Exit.OK
 
 
-def _show(session: CommandSession, form: Form, snapshot: topology_pb2.TopologySnapshot, *, clear: bool = False) -> None:
+def _show(
+    session: CommandSession,
+    form: Form,
+    snapshot: topology_pb2.TopologySnapshot,
+    directory: Sequence[primary_pb2.Primary] = (),
+    *,
+    clear: bool = False,
+) -> None:
     match form:
         case Form.TEXT:
-            session.renderer.print(topology_lines(snapshot_from_proto(snapshot)), clear=clear)
+            session.renderer.print(topology_lines(snapshot_from_proto(snapshot), directory), clear=clear)
         case Form.JSON:
             print(json_line(snapshot), flush=True)
         case _:
@@ -175,17 +194,26 @@ async def discover(
     a server.
     """
     endpoints = [parse_endpoint(instance) for instance in instances]
-    return max([await _discover(session, endpoint) for endpoint in endpoints])
+    shown: list[Line] = []
+    exit_code = Exit.OK
+    for endpoint in endpoints:
+        answers = await _discover(session.suite, endpoint)
+        lines = discovered_lines(answers, endpoint)
+        news = [] if lines == shown else lines  # The members of one cluster have the same result.
+        session.show(news.copy, {"nodes": [_json(answer) for answer in answers]})
+        shown = lines
+        if not all(answer.value for answer in answers):
+            exit_code = Exit.WRONG
+    return exit_code
 
 
-async def _discover(session: CommandSession, endpoint: str) -> Exit:
+async def _discover(suite: Suite, endpoint: str) -> list[NodeResult[discovery_pb2.DiscoverResponse]]:
     request = discovery_pb2.DiscoverRequest(instance=endpoint)
     call = DISCOVERY.call(lambda stub: stub.Discover, request, passed_on=False)
-    answers = await session.suite.every(call, await known_nodes(session.suite))
+    answers = await suite.every(call, await known_nodes(suite))
     if all(answer.value is None for answer in answers):
         raise next(answer.error for answer in answers if answer.error)
-    session.show(lambda: discovered_lines(answers, request.instance), {"nodes": [_json(answer) for answer in answers]})
-    return Exit.OK if all(answer.value for answer in answers) else Exit.WRONG
+    return answers
 
 
 def _json(answer: NodeResult[discovery_pb2.DiscoverResponse]) -> dict[str, object]:

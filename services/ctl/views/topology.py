@@ -277,11 +277,14 @@ def _graph_notes(instance: Instance, parent: InstanceKey | None, known: Collecti
             marks.append(warn(f"replicates from unknown {source}{label}"))
         elif source != parent and not (instance.co_primary and parent is None):
             marks.append(dim(f"replicates from {source}{label}"))
+    for channel in instance.upstreams:
+        label = f" (channel {channel.name})" if channel.name else ""
+        marks.append(dim(f"upstream {channel.endpoint}{label}"))
     return marks
 
 
 def _problem_notes(instance: Instance) -> list[Span]:
-    marks = [bad(text) for channel in instance.channels for text in _channel_errors(channel)]
+    marks = [bad(text) for channel in (*instance.channels, *instance.upstreams) for text in _channel_errors(channel)]
     if instance.shares_uuid:
         marks.append(bad("another server has the same server UUID"))
     if instance.other_endpoints:
@@ -311,12 +314,21 @@ def _channel_errors(channel: ReplicationChannel) -> list[str]:
     ]
 
 
-def topology_lines(snapshot: TopologySnapshot) -> list[Line]:
-    """Return the clusters of a snapshot by alias, then the instances without a cluster."""
-    blocks = [cluster_lines(cluster, instances) for cluster, instances in by_cluster(snapshot)]
+def topology_lines(snapshot: TopologySnapshot, directory: Iterable[primary_pb2.Primary] = ()) -> list[Line]:
+    """Return the clusters of a snapshot by alias, each with its standbys; then the instances without a cluster."""
+    standbys = {entry.cluster_id: _standby_lines(entry) for entry in directory}
+    blocks = [
+        [*cluster_lines(cluster, instances), *standbys.get(cluster.cluster_id if cluster else "", ())]
+        for cluster, instances in by_cluster(snapshot)
+    ]
     if not blocks:
         return [line("there are no instances yet; discover a topology: primacy discover HOST:PORT")]
     return [content for number, block in enumerate(blocks) for content in ([line()] if number else []) + block]
+
+
+def _standby_lines(entry: primary_pb2.Primary) -> list[Line]:
+    standbys = (subcluster for subcluster in entry.subclusters if subcluster.standby)
+    return wrapped(line("standby ", strong(standby.name), ": ", ", ".join(standby.endpoints)) for standby in standbys)
 
 
 def cluster_lines(cluster: Cluster | None, instances: Sequence[Instance]) -> list[Line]:

@@ -494,6 +494,13 @@ async def test_failed_rejoin_exits_with_1() -> None:
         assert (await ask(node, "rejoin", "p:3306")).code == 1
 
 
+async def test_discover_shows_the_same_result_once() -> None:
+    async with one_node(Discover=discovery_pb2.DiscoverResponse(found=[P, R])) as node:
+        done = await ask(node, "discover", P, R)
+
+    assert (done.code, done.out.count("2 instances are now monitored")) == (0, 1)
+
+
 async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hear() -> None:
     gone = NodeAddress("127.0.0.1", free_base_port(2))
     found = discovery_pb2.DiscoverResponse(found=[P, R], instance=topology_pb2.Instance(endpoint=P))

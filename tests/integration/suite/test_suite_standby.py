@@ -70,6 +70,7 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
             await await_primary("p")
             (standby,) = json.loads(await operator.run("standby show dr --output json"))["standbys"]
             assert (standby["primary"], standby.get("problem", "")) == (fleet["x"].endpoint, "")
+            assert fleet["y"].endpoint in (await operator.run("topology shop")).partition("standby dr:")[2]
             assert "is a standby of shop" in await operator.run("failover dr", code=None)
 
         with Writer(list(fleet), pause_s=0.02) as writer:

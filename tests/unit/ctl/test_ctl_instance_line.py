@@ -134,6 +134,9 @@ def test_status_is_the_worst_thing(instance: Instance, word: str, mood: Mood) ->
         ),
         pytest.param(replace(primary("p"), log_bin=False), "no binary log", id="no binary log"),
         pytest.param(replace(primary("p"), gtid_mode="OFF"), "no GTIDs", id="no GTIDs"),
+        pytest.param(
+            replace(primary("p"), upstreams=replica("p", "old").channels), f"upstream {key('old')}", id="upstream"
+        ),
         pytest.param(primary("p"), "", id="nothing to say"),
     ],
 )
