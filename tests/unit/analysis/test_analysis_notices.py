@@ -251,6 +251,16 @@ def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     ]
 
 
+@pytest.mark.parametrize(("epoch", "first"), [(1, "`primacy upstream accept"), (0, "give it a replica")])
+def test_upstream_can_be_accepted_only_in_a_cluster_with_a_record(epoch: int, first: str) -> None:
+    importer = replace(P, upstreams=(replace(R1.channels[0].from_source(IMPORT.source), name=IMPORT.name),))
+
+    reported = check_cluster(ClusterView(replace(CLUSTER, epoch=epoch), (importer,), AROUND))
+
+    (remedy,) = (notice.remedy for notice in reported if notice.kind is A.UPSTREAM_NOT_ACCEPTED)
+    assert remedy.startswith(first)
+
+
 def test_writable_co_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     cluster = replace(CLUSTER, primary=None, upstreams=(Upstream(channel=IMPORT, state=UpstreamState.ACCEPTED),))
     writer = replace(P, co_primary=True, channels=(R1.channels[0].from_source(R1.key),))

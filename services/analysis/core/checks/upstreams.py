@@ -25,6 +25,11 @@ def _without_server(view: ClusterView) -> Iterator[Seen]:
             yield _left_behind(primary, upstream.channel, view)
 
 
+def _why_no_record(view: ClusterView) -> str:
+    """Return what a cluster needs to store an upstream; a forgotten primary returns without a record."""
+    return "" if view.cluster.epoch else "give it a replica, and wait until `primacy primaries` lists it"
+
+
 def not_accepted(view: ClusterView) -> Iterator[Seen]:
     """Report the channels that would not continue on a new primary as they are, or have not."""
     yield from _without_server(view)
@@ -38,7 +43,7 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
                     yield _left_behind(server, channel, view)
             elif state is UpstreamState.REMOVED:
                 yield Seen(server.key, f"{described(channel)} was removed, but still exists", "see `primacy blockers`")
-            elif obstacle := why_immovable(channel, server, list(view.in_order())):
+            elif obstacle := _why_no_record(view) or why_immovable(channel, server, list(view.in_order())):
                 yield Seen(
                     server.key, f"{described(channel)} would not move to a new primary", f"{obstacle}; then {accept}"
                 )
