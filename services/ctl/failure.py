@@ -113,6 +113,9 @@ def _error_text(error: RemoteError) -> str:
 
 def _next_step(error: RemoteError) -> str:
     if not error.reason and _hung_up(error):
-        return "; if it uses TLS, set PRIMACY_CTL_TLS_CERT_FILE, _TLS_KEY_FILE and _TLS_CA_FILE"
+        return (
+            "; if the node has stopped, start it, and see `primacy recoveries` for work that had begun"
+            "; if it uses TLS, set PRIMACY_CTL_TLS_CERT_FILE, _TLS_KEY_FILE and _TLS_CA_FILE"
+        )
     step = _NEXT_STEPS.get(error.reason) if error.reason else _CODE_STEPS.get(error.code)
     return f"; {step}" if step else ""

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from primacy.analysis.v1 import analysis_pb2 as pb
 
 from services.analysis.core.checks.catalogue import PROBLEMS
+from services.analysis.core.checks.outages import unblock_commits
 from services.analysis.core.description import is_pending, place_of, remedy, severity_of
 from services.analysis.core.kinds import Claim, NoticeKind, code_of
 from services.analysis.core.model import Finding, Reported
@@ -111,9 +112,7 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
     for writer in view.writers:
         # A primary counts the connection of a vanished replica until TCP gives up.
         if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
-            yield Gap(
-                writer.key, "its commits wait for a replica, and none is seen to receive", "start or repair a replica"
-            )
+            yield Gap(writer.key, "its commits wait for a replica, and none is seen to receive", unblock_commits(view))
         if writer.commit_wait is not None:
             yield Gap(writer.key, f"its commits wait: {writer.commit_wait.cause.text}", "see SHOW PROCESSLIST there")
 

@@ -261,6 +261,16 @@ def test_upstream_can_be_accepted_only_in_a_cluster_with_a_record(epoch: int, fi
     assert remedy.startswith(first)
 
 
+def test_remedy_for_a_refused_login_of_an_upstream_names_the_password_file() -> None:
+    cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED, "importer"),))
+    importer = replace(P, upstreams=(replace(IMPORT, io_state=ThreadState.CONNECTING, io_errno=1045),))
+
+    reported = check_cluster(ClusterView(cluster, (importer, R1, R2), AROUND))
+
+    (remedy,) = (notice.remedy for notice in reported if notice.kind is A.UPSTREAM_NOT_RUNNING)
+    assert "the file upstream-importer" in remedy
+
+
 def test_writable_co_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     cluster = replace(CLUSTER, primary=None, upstreams=(Upstream(channel=IMPORT, state=UpstreamState.ACCEPTED),))
     writer = replace(P, co_primary=True, channels=(R1.channels[0].from_source(R1.key),))

@@ -114,7 +114,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         held = "`primacy blockers` shows why no automatic recovery starts"
         return _answer(first, str(first.key)), f"`primacy failover {first.key}` promotes a replica; or {held}"
     if _commits_wait(first, view):
-        remedy = _unblock_commits(view)
+        remedy = unblock_commits(view)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
@@ -265,7 +265,8 @@ def _return_to_group(member: Instance) -> str:
     return f"{join}; if it has left the group for good: `primacy forget {member.key}`"
 
 
-def _unblock_commits(view: ClusterView) -> str:
+def unblock_commits(view: ClusterView) -> str:
+    """Return the remedy for a primary whose commits wait for a replica."""
     lower = durability_command(view.cluster.scope_argument, "async")
     return f"start or repair a replica that acknowledges; or accept unprotected writes: {lower}"
 
@@ -277,7 +278,7 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             if cause := why_not_in_force(durability, primary, view.in_order()):
                 level = value_text(durability)
                 plan = durability_command(view.cluster.scope_argument, level, "--plan")
-                remedy = _unblock_commits(view) if state.lacks_replicas else f"{plan} shows what is missing"
+                remedy = unblock_commits(view) if state.lacks_replicas else f"{plan} shows what is missing"
                 yield Seen(primary.key, f"durability is {level}, but {cause}", remedy)
             continue
         required = max(

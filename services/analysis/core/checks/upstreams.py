@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.topology.channel import ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
+
+_ACCESS_DENIED: Final = 1045
 
 
 def _left_behind(server: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
@@ -75,7 +78,13 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
                 (channel.sql_errno, channel.sql_error) if channel.sql_errno else (channel.io_errno, channel.io_error)
             )
             cause = f" (error {number}: {error})" if number else ""
-            yield Seen(primary.key, f"{name} does not import{cause}", f"remove the cause, then {start}")
+            repair = "remove the cause"
+            if number == _ACCESS_DENIED:  # The file is read only when the channel is created.
+                repair = (
+                    f"check the password in the file upstream-{upstream.password_name} on every node;"
+                    f" then stop the channel on {primary.key}, and set its password by SQL"
+                )
+            yield Seen(primary.key, f"{name} does not import{cause}", f"{repair}, then {start}")
         elif channel.lag is not None and channel.lags(view.context.lag):
             remedy = "check SHOW PROCESSLIST there for a long transaction or a lock"
             yield Seen(primary.key, f"{name} is {channel.lag.total_seconds():.0f} s behind", remedy)
