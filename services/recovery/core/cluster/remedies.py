@@ -129,11 +129,10 @@ def _of_loss(policy: Policy, action: Action, scope: str) -> str:
     if is_strict:
         accept = durability_command(scope, "async")
     elif policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
-        option = "--loss availability-first"
+        accept = f"`primacy policy set {scope} --loss availability-first --reason WHY`"
         if policy.fence_required:  # No policy may have both.
-            option += " --no-fence"
+            accept = f"`primacy policy set {scope} --loss availability-first --no-fence --reason WHY`"
             warning = f", and promotes without a fence: first make sure that {action.server} takes no writes"
-        accept = f"`primacy policy set {scope} {option} --reason WHY`"
     elif action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
         accept = f"`primacy failover {action.server}`"
     else:
