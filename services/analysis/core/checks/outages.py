@@ -266,7 +266,7 @@ def _return_to_group(member: Instance) -> str:
 
 
 def unblock_commits(view: ClusterView) -> str:
-    """Return the remedy for a primary whose commits wait for a replica."""
+    """Return the remedy for commits that wait for a replica."""
     lower = durability_command(view.cluster.scope_argument, "async")
     return f"start or repair a replica that acknowledges; or accept unprotected writes: {lower}"
 
