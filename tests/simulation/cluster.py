@@ -100,6 +100,14 @@ class Cluster:
                 copies |= {relayed.transaction.row for relayed in member.data.relay_log}
         self.destroyed |= self.owed - copies
 
+    @property
+    def has_lost_upstream(self) -> bool:
+        """Whether a rebuild of the source of its import has deleted the binary log that the primary needs."""
+        primary = self.published
+        if self.upstream is None or primary is None or primary.channel.io_errno != primary.release.fatal_error:
+            return False
+        return any(source.data.purged for source in self.upstream.members if source.key == primary.channel.info.source)
+
     def defects(self) -> Iterator[str]:
         """Yield why it is not whole: one primary that commits, and replicas that have exactly its rows."""
         primary = self.published

@@ -213,6 +213,8 @@ async def _follow_remedies(fleet: Fleet) -> None:
             fleet.checker.on_fault()
             fleet.checker.accepts_loss = "--accept-loss" in line
             is_accepted = await primacy.run(line) or await _follow_refusal(fleet, line)
+            if is_accepted and line.startswith("upstream remove"):
+                fleet.clusters[0].upstream = None
             if is_accepted and gives_up_writes(remedies, line):
                 fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
@@ -286,7 +288,9 @@ async def _apply_relay_log(fleet: Fleet, refusal: str) -> bool:
 
 
 def _is_sensible(fleet: Fleet, commands: Sequence[str]) -> bool:
-    """Return whether an operator would run commands: forget only what is gone, and keep what was split on purpose."""
+    """Return whether an operator would run commands: give up only what is gone, and keep a deliberate split."""
+    if any(line.startswith("upstream remove") for line in commands):
+        return fleet.clusters[0].has_lost_upstream
     branches = [cluster for cluster in fleet.clusters if not cluster.cluster_id]
     for verb, *arguments in map(str.split, commands):
         named = next((InstanceKey.parse(argument) for argument in arguments if ":" in argument), None)

@@ -106,10 +106,10 @@ def call_of(line: str) -> Call | None:
             return CLUSTERS, cluster_pb2.SetStandbyRequest(cluster=cluster, standby=standby, name=name)
         case ["standby", "unset", standby]:
             return CLUSTERS, cluster_pb2.UnsetStandbyRequest(standby=standby)
-        case ["upstream", "accept", cluster]:
-            return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster)
-        case ["upstream", "accept", cluster, "--channel", name]:
-            return CLUSTERS, cluster_pb2.AcceptUpstreamRequest(cluster=cluster, channel=name)
+        case ["upstream", "accept" | "remove" as verb, cluster]:
+            return CLUSTERS, getattr(cluster_pb2, f"{verb.title()}UpstreamRequest")(cluster=cluster)
+        case ["upstream", "accept" | "remove" as verb, cluster, "--channel", name]:
+            return CLUSTERS, getattr(cluster_pb2, f"{verb.title()}UpstreamRequest")(cluster=cluster, channel=name)
         case ["replication", "start", instance, "--channel", name]:
             return TOPOLOGY, topology_pb2.StartReplicationRequest(instance=instance, channel=name)
         case ["drain" | "undrain" as verb, instance]:

@@ -94,9 +94,8 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:
-            yield Gap(
-                writer.key, "new sessions start read-only", "switch transaction_read_only (tx_read_only) off there"
-            )
+            by_command, by_sql = f"`primacy read-only {writer.key} off`", "switch transaction_read_only off there"
+            yield Gap(writer.key, "new sessions start read-only", by_command if writer.is_partly_fenced else by_sql)
         if writer.settings is not None and writer.settings.offline_mode:
             yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there")
         if writer.grey is not None and writer.grey.saturated:  # Probes keep their connection, so they still succeed.

@@ -63,7 +63,7 @@ def make_read_only(instance: Instance) -> Operations:
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not applies)
         # An applier may wait for replicas that have left, and `read_only` for it. An earlier attempt has then
         # locked out the clients, so the end of the wait acknowledges nothing to them.
-        is_held_up = instance.tx_read_only and instance.read_only is False and instance.semi_sync.source_enabled
+        is_held_up = instance.is_partly_fenced and instance.semi_sync.source_enabled
         end_of_wait = RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False)
         release = end_of_wait if is_held_up and (applies or instance.upstreams) else ()
         return (*release, *refusal, *((KeepReadLock(),) if needs_lock else ()))

@@ -110,7 +110,7 @@ def _operations(work: AnyWork) -> Operations:
     if not work.session.dialect.mariadb:
         work.session.read_ahead(Ahead.SEMI_SYNC, Ahead.REFUSING_VARIABLES)
         actual, is_offline = work.session.read_semi_sync(actual), "offline_mode" in work.session.refusing_variables()
-    elif actual.tx_read_only and actual.read_only is False:  # An earlier fence may have waited behind an applier.
+    elif actual.is_partly_fenced:  # An earlier fence may have waited behind an applier.
         actual = work.session.read_semi_sync(actual)
     waits_as_planned = bool(actual.semi_sync.source_enabled) is bool(assumed.semi_sync.source_enabled)
     if assumed.stalled or assumed.flavor is not actual.flavor or not waits_as_planned:

@@ -154,7 +154,7 @@ def make_writable(work: AnyWork) -> StepResult:
     if any(channel.source != work.command.step.source for channel in state.channels_in_use):
         sources = ", ".join(str(channel.source) for channel in state.channels)
         return work.failed(f"it replicates from {sources}: it is no longer a primary")
-    if state.read_only is False and not state.super_read_only:
+    if state.read_only is False and not (state.super_read_only or state.is_partly_fenced):
         admit_writes(work)
         return work.done("it was already writable")
     writable = work.command.step.operations

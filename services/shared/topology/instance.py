@@ -253,6 +253,11 @@ class Instance(Value, frozen=True):
         return self.writable or (self.reading.last_check_valid and self.read_only_write_time is not None)
 
     @property
+    def is_partly_fenced(self) -> bool:
+        """MariaDB: whether a fence has made new sessions read-only, but has not got as far as `read_only`."""
+        return self.flavor is Flavor.MARIADB and bool(self.tx_read_only) and self.read_only is False
+
+    @property
     def overrides_fence(self) -> bool:
         """Whether its own position advances although both `read_only` and `tx_read_only` are on."""
         return bool(self.tx_read_only) and self.read_only_write_time is not None

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from services.analysis.core.view import ClusterView, Seen
-from services.shared.topology.channel import ReplicationChannel, UpstreamState
+from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
 
@@ -57,6 +57,17 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
                 yield Seen(server.key, text, accept)
 
 
+def _without_binary_log(primary: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
+    accept, remove = (command_for(verb, view.name, channel) for verb in ("accept", "remove"))
+    return Seen(
+        primary.key,
+        f"{described(channel)} cannot continue: its source has purged the next transactions, or has lost imported ones"
+        f" (error {channel.io_errno}: {channel.io_error})",
+        f"start the channel by SQL from a server that has them, then {accept};"
+        f" or {remove} ends the import, and a new one needs a new copy",
+    )
+
+
 def not_running(view: ClusterView) -> Iterator[Seen]:
     """Report the accepted upstreams from which a working primary does not import, or only late."""
     primary = view.active_primary
@@ -71,6 +82,8 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
         if channel is None:
             attempts = f"`primacy recoveries --cluster {view.name}` lists the attempts to create it"
             yield Seen(primary.key, f"it lacks {name}", attempts)
+        elif channel.io_errno in BINLOG_UNAVAILABLE:
+            yield _without_binary_log(primary, channel, view)
         elif is_stopped_by_hand(channel):
             yield Seen(primary.key, f"{name} is stopped", f"{start}; or {command_for('remove', view.name, channel)}")
         elif not channel.replicating:

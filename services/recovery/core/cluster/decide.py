@@ -95,7 +95,7 @@ def _note_members(members: Members, primary: Server) -> None:
 
     is_confirmed = primary.reading is not None and primary.reading.writable and not members.with_role(Role.CLAIMED)
     is_reset = primary.reading is not None and primary.reading.rewind is not None and members.lacks_position(primary)
-    is_confirmed = is_confirmed and not members.has_restored_channel(primary)
+    is_confirmed = is_confirmed and not (members.has_restored_channel(primary) or primary.is_partly_fenced)
     if is_confirmed and (is_reset or not primary.is_recorded_process) and members.has_kept_everything(primary):
         members.note(Row.RESTARTED, primary, process=primary.process, position=primary.position)
 
@@ -115,6 +115,8 @@ def _note_role(members: Members, server: Server, primary: Server) -> None:
                 primary.has_restarted or members.has_restarted_as_former_primary(server)
             ):
                 members.note(Row.TWO_WRITERS, server, process=0)
+        case Role.REPLICA | Role.LEFT if _was_promoted_unseen(members, server, primary):
+            members.note(Row.PROMOTED_BY_HAND, server, role=Role.CLAIMED)
         case Role.REPLICA | Role.LEFT if not server.has_started_writable:
             process = server.process if reading.read_only else 0
             members.note(Row.REJOIN, server, role=Role.REPLICA if follows else server.role, process=process)
@@ -136,8 +138,9 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     Row 9 clears the process of a member that writes beside the primary. That may be a branch from long ago, and a
     process that is not recorded may have started without its data, so such a member must be known to lack nothing.
     """
-    if primary.has_restarted and members.has_restarted_as_former_primary(promoted):
-        return False  # A power cut can undo the last promotion on both servers.
+    is_after_power_cut = primary.has_restarted or members.has_just_started(promoted)
+    if is_after_power_cut and members.has_restarted_as_former_primary(promoted):
+        return False  # A power cut can undo the last promotion on both servers, and either may return first.
     if members.takes_no_writes(primary):
         lacking = primary.surplus(promoted)
         return promoted.is_recorded_process or (lacking is not None and not lacking)
@@ -146,6 +149,15 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     # No node has read the member during the outage: that has only just ended, or the primary has no replica left.
     is_abandoned = members.are_read_since_restart(primary) and not members.receives_from(primary)
     return is_abandoned or members.has_just_started(primary)
+
+
+def _was_promoted_unseen(members: Members, server: Server, primary: Server) -> bool:
+    """Return whether a replica has taken writes during an outage, and has restarted before any node could read that."""
+    if server.reading is None or primary.instance is None or not _keeps_claim(server, primary):
+        return False
+    if members.has_restarted_as_former_primary(server):  # Its transactions may be from its own time as the primary.
+        return False
+    return members.takes_no_writes(primary) and has_own_transactions(server.reading, primary.instance)
 
 
 def _keeps_claim(claimed: Server, primary: Server) -> bool:
@@ -196,15 +208,16 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
 
 def _fences(members: Members, primary: Server) -> Iterator[Action]:
     """Rows 4 to 6: no member but the primary takes writes, unless an operator has promoted it."""
-    responds = primary.reading is not None  # Otherwise an operator may have made a former primary the only writer.
-    compared_with = primary.key if responds else None
+    compared_with = primary.key if primary.reading is not None else None
     for server in members.responding():
         if not server.takes_writes:
             continue
+        # While the primary is silent, an operator may start a former one and make it the only writer.
+        may_be_intended = primary.reading is None and not members.has_just_started(server)
         if server.role in REPLACED:
             row = Row.DEPOSED if server.role is Role.DEPOSED else Row.FENCE_LIFTED
             reason = f"it takes writes, but has the role `{server.role.value}`"
-        elif server.has_started_writable or (responds and members.has_restarted_as_former_primary(server)):
+        elif server.has_started_writable or (members.has_restarted_as_former_primary(server) and not may_be_intended):
             row, reason = Row.STARTED_WRITABLE, "it is a replica, and has started writable"
         elif server.is_read_only and members.was_primary(server):
             row, reason = Row.FENCE_LIFTED, "privileged clients still write to this former primary"
@@ -268,7 +281,7 @@ def _restart(members: Members, primary: Server) -> Iterator[Action | Wait]:
         yield members.action(Row.LOST_DATA, RecoveryKind.FORMER_PRIMARY, primary.key, "it has lost transactions")
     elif holders:
         yield members.wait(Row.LOST_DATA, primary.key, *remedies.of_silent_holders(primary, holders))
-    elif primary.has_restarted and primary.is_read_only:
+    elif primary.has_restarted and (primary.is_read_only or primary.is_partly_fenced):
         yield members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
     elif members.has_restored_channel(primary):
         reason = "it has restarted with the channel from its predecessor"

@@ -164,6 +164,10 @@ class Server:
         return self.reading is not None and self.reading.read_only is True
 
     @property
+    def is_partly_fenced(self) -> bool:
+        return self.reading is not None and self.reading.is_partly_fenced
+
+    @property
     def leads(self) -> bool:
         return self.reading is not None and self.reading.leads
 

@@ -48,7 +48,8 @@ def plan_writable(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
     if silent := silence(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    if primary.read_only is not True and not (restarted and primary.writable and primary.channels):
+    needs_cleanup = restarted and primary.writable and (primary.channels or primary.is_partly_fenced)
+    if primary.read_only is not True and not needs_cleanup:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
     if primary.group is not None:
         reason = f"{primary.key} is a member of a group, which decides where writes are accepted"

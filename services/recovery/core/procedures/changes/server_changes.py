@@ -183,7 +183,7 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
     wanted = context.request.read_only
     dialect = dialect_of(instance)
     complete = dialect.mariadb or not wanted or instance.super_read_only is not False
-    if instance.read_only is wanted and complete:
+    if instance.read_only is wanted and complete and not instance.is_partly_fenced:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{instance.key} is already {'read-only' if wanted else 'writable'}")
     if not wanted:
         _check_only_writer(context, instance)
