@@ -489,6 +489,19 @@ async def test_a_restart_changes_the_process_and_a_statement_does_not(deploy: De
     await insert(p, 1)
 
 
+@pytest.mark.mariadb
+async def test_restarted_primary_is_reopened_after_an_incomplete_fence(deploy: Deploy) -> None:
+    node_state = await deploy("p", flavor=Flavor.MARIADB)
+    p = node_state.fleet.primary
+    await p.execute("SET GLOBAL tx_read_only = ON")
+    await node_state.look()
+
+    reopened = await node_state.execute(new_recovery(key_of(p), 7, RecoveryKind.RESTARTED_PRIMARY))
+
+    assert reopened.state is RecoveryState.SUCCEEDED, told(reopened)
+    await insert(p, 1)
+
+
 @pytest.mark.mysql
 async def test_former_primary_that_takes_writes_is_made_read_only(deploy: Deploy) -> None:
     node_state = await deploy("p -> r1")

@@ -337,6 +337,10 @@ async def _writers(node_state: ChangeWorld, replica: LabInstance) -> None:
     assert await p.variable("read_only") in ("ON", "1")
     assert done(await node_state.change(ChangeKind.SET_READ_ONLY, p, read_only=False))
     assert await p.variable("read_only") in ("OFF", "0")
+    if p.flavor is Flavor.MARIADB:
+        await p.execute("SET GLOBAL tx_read_only = ON")  # As an incomplete fence leaves it.
+        assert done(await node_state.change(ChangeKind.SET_READ_ONLY, p, read_only=False))
+        assert await p.variable("tx_read_only") in ("OFF", "0")
 
 
 @pytest.mark.mysql

@@ -555,6 +555,16 @@ def test_the_remedy_is_no_rejoin_that_would_be_refused(writer: str, purged: str,
     assert reason in notice.remedy
 
 
+@pytest.mark.parametrize(("purged", "advice"), [("1-5", "remove the cause"), ("1-6", "`primacy rebuild db1:3306`")])
+def test_the_remedy_is_no_start_that_the_primary_would_refuse(purged: str, advice: str) -> None:
+    primary = replace(executed(P, f"{THEIRS}:1-9"), purged_gtid_set=f"{THEIRS}:{purged}")
+    replica = with_channel(executed(R1, f"{THEIRS}:1-5"), io_state=ThreadState.OFF, io_errno=13114)
+
+    (notice,) = [notice for notice in notices(primary, replica, R2) if notice.kind is A.REPLICA_BROKEN]
+
+    assert notice.remedy.startswith(advice)
+
+
 def test_a_notice_keeps_its_begin_and_a_new_lag_is_no_change() -> None:
     held = Notices()
     assert held.take("c1", notices(P, LAGS, R2), at(1)) == {R1.key}

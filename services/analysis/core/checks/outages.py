@@ -337,11 +337,19 @@ def broken(view: ClusterView) -> Iterator[Seen]:
             remedy = f"do not start it: the position of {source.key} went backwards, so their rows may differ"
         elif number in BINLOG_UNAVAILABLE and thread == "receiver":
             remedy += f"; or {rebuild}, if its source lacks what it needs"
+            if source is not None and source is view.active_primary and _cannot_serve(source, replica):
+                remedy = _way_back(replica, None, view)
         elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
             remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
         elif thread == "applier":
             remedy += f"; or {rebuild}, if its rows differ"
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
+
+
+def _cannot_serve(primary: Instance, replica: Instance) -> bool:
+    """Return whether positions show that a working primary refuses a replica again; MariaDB needs its last GTID."""
+    is_ahead = replica.flavor is Flavor.MARIADB and extra_of(replica, primary)
+    return primary.leads and bool(is_ahead or why_cannot_catch_up(replica, primary))
 
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
