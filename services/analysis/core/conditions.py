@@ -186,7 +186,7 @@ def _proven(claim: Claim, view: ClusterView) -> str:
             return "there are no replicas"
         case Claim.REPLICATING:
             return "every replica reaches the positions of its source in time"
-        case Claim.CONSISTENT if any(server.gtid_mode not in ("", "ON") for server in view.in_order()):
+        case Claim.CONSISTENT if any(server.allows_anonymous for server in view.in_order()):
             return "no position went backwards; without GTIDs, transactions cannot be compared"
         case Claim.CONSISTENT:
             return "no server has a transaction that the primary lacks, and no position went backwards"

@@ -219,6 +219,7 @@ class NoticeKind(enum.Enum):
     CAN_REJOIN = "a former primary does not replicate"
     DETACHED = "a replica has no source"
     DURABILITY_REDUCED = "commits are not protected as the policy requires, or as before"
+    GTID_INCOMPLETE = "the change to GTIDs is not complete"
     SEVERAL_WRITABLE = "a replica is not read-only"
     REPLICA_UNFIT = "a replica may not be promoted"
     SEEN_TWICE = "two servers have the same server UUID"

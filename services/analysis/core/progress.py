@@ -148,7 +148,7 @@ def _advance_link(
         recent = mark.binlog_position_time is None or _read_time(mark) - mark.binlog_position_time <= lag
         if recent and position and mark.binlog_position and not mark.binlog_position.follows(position):
             return True
-        by_gtid = mark.flavor is replica.flavor and mark.served_gtid_set and mark.gtid_mode in ("", "ON")
+        by_gtid = mark.flavor is replica.flavor and mark.served_gtid_set and not mark.allows_anonymous
         return bool(by_gtid) and not difference(mark.flavor, mark.served_gtid_set, *gtid_sets)
 
     executed, received = replica.executed_gtid_set, channel.received_gtid_set

@@ -316,6 +316,7 @@ def observe(
         "read_only": read_only,
         "super_read_only": super_read_only,
         "tx_read_only": tx_read_only_of(rows.dynamic),
+        "gtid_mode": _short(rows.dynamic.get("gtid_mode") or ""),
         "executed_gtid_set": _gtids(rows.dynamic["executed"]),
         "binlog_gtid_position": _gtids(rows.dynamic.get("binlog_pos")),
         "gtid_read_time": now,
@@ -456,7 +457,6 @@ def _static(key: InstanceKey, row: Row) -> dict[str, Any]:
         "log_bin": switch(row["log_bin"]),
         "log_replica_updates": switch(row["log_replica_updates"]),
         "binlog_format": _short(row["binlog_format"]),
-        "gtid_mode": str(row.get("gtid_mode") or ""),
         "purged_gtid_set": _gtids(row.get("purged")),
         "has_complete_log": False,
     }

@@ -135,7 +135,12 @@ def select_dynamic(dialect: Dialect) -> str:
             "binlog_state": "gtid_binlog_state",
         }
     else:
-        names = {"read_only": "read_only", "super_read_only": "super_read_only", "executed": "gtid_executed"}
+        names = {
+            "read_only": "read_only",
+            "super_read_only": "super_read_only",
+            "executed": "gtid_executed",
+            "gtid_mode": "gtid_mode",
+        }
     return _select(names | {"tx_read_only": dialect.transaction_read_only_variable})
 
 
@@ -151,7 +156,7 @@ def select_static(dialect: Dialect) -> str:
         "binlog_format": "binlog_format",
     }
     if not dialect.mariadb:
-        names |= {"server_uuid": "server_uuid", "gtid_mode": "gtid_mode", "purged": "gtid_purged"}
+        names |= {"server_uuid": "server_uuid", "purged": "gtid_purged"}
     return _select(names)
 
 

@@ -12,13 +12,16 @@ from services.shared.topology.server import Flavor
 def extra_of(former: Instance, present: Instance) -> GtidSet | None:
     """Return the transactions that a former primary has and the current one lacks; None = unknown.
 
+    If it allows anonymous transactions, the result is a lower bound, and is unknown instead of empty.
+
     MariaDB compares positions by sequence number alone, whichever server wrote the transactions. So this function
     compares the newest transaction of the former primary with the newest one that the current primary has from the same
     server.
     """
     mine, theirs = _executed(former), _executed(present)
     if isinstance(mine, MysqlGtidSet) and isinstance(theirs, MysqlGtidSet):
-        return mine.subtract(theirs)
+        extra = mine.subtract(theirs)
+        return None if former.allows_anonymous and not extra else extra
     if isinstance(mine, MariadbGtidSet) and isinstance(theirs, MariadbGtidSet):
         return _extra_positions(former, present)
     return None

@@ -212,6 +212,11 @@ class Instance(Value, frozen=True):
         return tuple([channel.source for channel in self.channels if channel.names_source])
 
     @property
+    def allows_anonymous(self) -> bool:
+        """Whether its `gtid_mode` permits transactions without a GTID, which its GTID sets do not show."""
+        return self.gtid_mode.upper() not in ("", "ON")
+
+    @property
     def served_gtid_set(self) -> str:
         """The transactions that its replicas can have; on a Galera node `gtid_current_pos` lacks those of others."""
         return self.binlog_gtid_position if self.group and self.binlog_gtid_position else self.executed_gtid_set

@@ -96,3 +96,52 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
             await eventually(partial(_has_rows_of, replica, a), within=20)
             assert await is_replicating(replica)
         assert not await writer.lost_ids(a)
+
+
+async def test_interrupted_change_is_reported_survives_a_failover_and_is_completed(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b")
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+
+        async def prints(command: str, text: str) -> bool:
+            return text in " ".join((await operator.run(command, code=None)).split())
+
+        await operator.run("rule set {b} must-not")
+        await switch_gtid_off(*fleet)
+        await p.execute("CREATE TABLE shop.orders (id INT)")  # Without a key, a repeated row causes no error.
+        for number, mode in enumerate(("OFF_PERMISSIVE", "ON_PERMISSIVE")):
+            for server in fleet:
+                await server.execute(f"SET GLOBAL gtid_mode = {mode}")
+            await p.execute(f"INSERT INTO shop.orders VALUES ({number})")
+        await eventually(partial(prints, "status", "primacy gtid enable shop"), within=40)
+
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
+        await eventually(partial(prints, "status", "the last writes may be lost"), within=20)
+        await p.start("--gtid-mode=ON_PERMISSIVE")
+        await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
+        await eventually(partial(prints, "blockers", f"primacy forget {p.endpoint}"), within=20)
+        p.kill()
+        await eventually(partial(prints, "findings", "server-down"), within=20)
+        await operator.run("forget {p}")
+
+        # After a failed attempt to connect, the IO thread sleeps although its source is available again.
+        account = f"'{fleet.credentials.replication.user}'"
+        await a.execute("SET sql_log_bin = 0", f"ALTER USER {account} ACCOUNT LOCK", "SET sql_log_bin = 1")
+        await b.execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_CONNECT_RETRY = 600", "START REPLICA")
+
+        async def has_failed_to_connect() -> bool:
+            return bool((await b.query("SHOW REPLICA STATUS"))[0]["Last_IO_Errno"])
+
+        await eventually(has_failed_to_connect, within=20)
+        await a.execute(f"ALTER USER {account} ACCOUNT UNLOCK", "INSERT INTO shop.orders VALUES (2)")
+        await operator.run("replication start {b}")
+
+        await operator.run("gtid enable shop")
+        assert [row["id"] for row in await b.query("SELECT id FROM shop.orders ORDER BY id")] == [0, 1, 2]
+
+        async def shows_gtids() -> bool:
+            return not await prints("topology shop", "no GTIDs") and not await prints("findings", "gtid-incomplete")
+
+        await eventually(shows_gtids, within=10)

@@ -89,7 +89,7 @@ def _dynamic(server: Server) -> Row:
     row = {"read_only": int(variables.read_only), "tx_read_only": int(variables.tx_read_only)}
     if not server.release.mariadb:
         super_read_only = variables.super_read_only or server.shows_super_read_only
-        return {**row, "super_read_only": int(super_read_only), "executed": position(server)}
+        return {**row, "super_read_only": int(super_read_only), "executed": position(server), "gtid_mode": "ON"}
     return {
         **row,
         "executed": position(server),
@@ -111,7 +111,7 @@ def _static(server: Server) -> Row:
     }
     if server.release.mariadb:
         return row
-    return {**row, "server_uuid": server.data.server_uuid, "gtid_mode": "ON", "purged": str(Gtids(server.data.purged))}
+    return {**row, "server_uuid": server.data.server_uuid, "purged": str(Gtids(server.data.purged))}
 
 
 def _replication(server: Server) -> Rows:

@@ -224,6 +224,21 @@ CASES = [
         )
     ),
     pytest.param((replace(P, upstreams=(IMPORT,)), R1, R2), {A.UPSTREAM_NOT_ACCEPTED: [PRIMARY.host]}, id="import"),
+    *(
+        pytest.param(
+            (replace(P, gtid_mode=of_primary), replace(with_channel(R1, gtid_positioning=False), gtid_mode=of_replica)),
+            {A.REPLICA_UNFIT: ["db1"]} | ({A.GTID_INCOMPLETE: [named]} if named else {}),
+            id=f"by position, gtid_mode {of_primary} and {of_replica}",
+        )
+        for of_primary, of_replica, named in (
+            ("", "", None),
+            ("OFF", "OFF", None),
+            ("OFF_PERMISSIVE", "OFF", "db0"),
+            ("ON_PERMISSIVE", "ON_PERMISSIVE", "db0"),
+            ("ON", "ON_PERMISSIVE", "db1"),
+            ("ON", "ON", "db1"),
+        )
+    ),
 ]
 DISAGREEMENT = {
     PRIMARY: (

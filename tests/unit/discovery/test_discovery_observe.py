@@ -28,7 +28,6 @@ STATIC = {
     "log_replica_updates": 1,
     "binlog_format": "ROW",
     "server_uuid": "3E11FA47-71CA-11E1-9E33-C80AA9429562",
-    "gtid_mode": "ON",
     "purged": "",
 }
 DYNAMIC = {"read_only": 1, "super_read_only": 0, "executed": "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5,\nx"}
@@ -90,7 +89,7 @@ def test_roles_of_group_members_are_derived_on_mysql_5_7(primary: str | None, ro
 
 
 def test_mariadb_gets_an_identity_and_has_no_super_read_only() -> None:
-    static = {name: value for name, value in STATIC.items() if name not in ("server_uuid", "gtid_mode", "purged")}
+    static = {name: value for name, value in STATIC.items() if name not in ("server_uuid", "purged")}
     dynamic = {"read_only": 0, "executed": "0-1-5", "binlog_pos": "0-1-4"}
     found = observe(Instance(key("a")), Flavor.MARIADB, ProbeRows(dynamic, (), static=static), at(0))
     assert found.server_uuid == mariadb_server_uuid(key("a"), 101)
@@ -245,3 +244,9 @@ def test_statements_ask_for_what_the_flavor_has() -> None:
     assert "@@GLOBAL.super_read_only" in select_dynamic(mysql)
     assert "server_uuid" not in select_static(mariadb)
     assert "@@GLOBAL.gtid_current_pos" in select_dynamic(mariadb)
+
+
+def test_every_probe_reads_the_gtid_mode() -> None:
+    assert "@@GLOBAL.gtid_mode" in select_dynamic(Dialect.for_server(Flavor.MYSQL, "8.4.2"))
+    before, routine = Instance(key("a"), gtid_mode="OFF"), ProbeRows({**DYNAMIC, "gtid_mode": "ON"}, ())
+    assert observe(before, Flavor.MYSQL, routine, at(0)).gtid_mode == "ON"

@@ -134,3 +134,8 @@ UNKNOWN = Loss(LossState.UNKNOWN)
 def test_block_ends_early(records: list[Record], role: Role, healthy_s: int, lifted: int) -> None:
     since = NOW - timedelta(seconds=healthy_s)
     assert len(healed_promotions(record(a=role), records, since, timedelta(hours=1), NOW)) == lifted
+
+
+def test_former_primary_that_allows_anonymous_transactions_counts_as_not_compared() -> None:
+    resumed = resumption(record(), [replace(READ_ONLY, gtid_mode="ON_PERMISSIVE"), PROMOTED, B])
+    assert resumed.abandoned == {READ_ONLY.key: ""}

@@ -174,3 +174,22 @@ def test_known_loss_stays_although_the_old_primary_returns_without_it() -> None:
     known = Loss(LossState.UNKNOWN, f"{uuid(1)}:101-120")
     assert corrected(known, Loss(LossState.PROVEN_NONE)) == known
     assert corrected(known, Loss(LossState.BOUNDED, f"{uuid(1)}:101-105")).gtid_set == known.gtid_set
+
+
+@pytest.mark.parametrize("mode", ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE"])
+@pytest.mark.parametrize(("last", "known"), [(100, ""), (101, f"{uuid(1)}:101")])
+class TestPrimaryThatMayHaveTransactionsWithoutGtid:
+    def test_failover_states_no_bound(self, mode: str, last: int, known: str) -> None:
+        stated = loss(primary(gtid_mode=mode), replica("a"), fenced=gtids(last))
+        assert (stated.state, stated.gtid_set) == (LossState.UNKNOWN, known)
+
+    def test_comparison_after_its_return_states_no_bound(self, mode: str, last: int, known: str) -> None:
+        former = primary(reading=READ, gtid_mode=mode, executed_gtid_set=gtids(last))
+        stated, _ = actual_loss(RECOVERY, FenceResult(1, StepState.DONE, reading=former), replica("a"))
+        assert (stated.state, stated.gtid_set) == (LossState.UNKNOWN, known)
+
+
+def test_loss_includes_what_only_a_replica_without_auto_positioning_has() -> None:
+    replicas = replica("a", semi_sync=ACKER), replica("b", 101, semi_sync=ACKER, gtid_positioning=False)
+    stated = loss(primary(semi_sync=SEMI_SYNC), *replicas)
+    assert (stated.state, stated.gtid_set) == (LossState.BOUNDED, f"{uuid(1)}:101")

@@ -62,6 +62,7 @@ _CHECKED: Final[Mapping[NoticeKind, Problem]] = {
     _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).slows(
         "transactions that it commits now may be lost in a failover"
     ),
+    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete),
     _N.SEVERAL_WRITABLE: replace(
         _RESTART, contradicts=Claim.WRITABLE, check=weaknesses.several_writable, statements=servers.set_read_only
     ).breaks("writes to it exist only there: it cannot be promoted, or these writes are lost"),

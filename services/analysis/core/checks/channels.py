@@ -114,8 +114,7 @@ def _positioning(subject: Subject) -> Verdict:
         )
     ]
     problem = "; ".join(f"it reads from {channel.source} by file and position" for channel in wrong)
-    has_gtids = subject.instance.gtid_mode in ("", "ON")
-    return Fault(problem, tuple(statements) if has_gtids else (), subject.enable_gtids)
+    return Fault(problem, () if subject.instance.allows_anonymous else tuple(statements), subject.enable_gtids)
 
 
 def _filters(subject: Subject) -> Verdict:

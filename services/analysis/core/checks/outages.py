@@ -24,7 +24,7 @@ from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChan
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
-from services.shared.topology.remedy import durability_command
+from services.shared.topology.remedy import durability_command, return_without_gtids
 from services.shared.topology.server import Flavor, GroupMemberState, GroupState
 from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
@@ -386,7 +386,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
             description = f"it cannot connect to {channel.source}{error}"
-            remedy = f"check the network to {channel.source}; or `primacy replication repoint {replica.key}`"
+            remedy = f"check the network to {channel.source}; `primacy replication start {replica.key}` retries now"
         yield Seen(replica.key, description, remedy)
 
 
@@ -431,6 +431,8 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
 
 def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
     """Return how a server gets below the primary; a former primary may have sent it transactions that were lost."""
+    if replica.allows_anonymous:
+        return return_without_gtids(replica.key)
     primary = view.active_primary
     extra = extra_of(replica, primary) if primary else None
     is_incomparable = primary is not None and extra is None and replica.mariadb_gtid_state is not None

@@ -49,6 +49,27 @@ def unfit(view: ClusterView) -> Iterator[Seen]:
                 yield Seen(replica.key, "; ".join(reasons), remedy)
 
 
+def gtid_incomplete(view: ClusterView) -> Iterator[Seen]:
+    """Yield one notice for a cluster that is between binary log positions and GTIDs."""
+    lacks: dict[InstanceKey, str] = {}
+    has_begun = False
+    for replica, channel in view.following:
+        source = view.at(channel.source)
+        if source is None or source.reading.has_failed or source.flavor is not replica.flavor:
+            continue
+        for server in (source, replica):
+            has_begun |= channel.gtid_positioning or server.gtid_mode not in ("", "OFF")
+            if server.allows_anonymous:
+                lacks[server.key] = f"has gtid_mode = {server.gtid_mode}"
+        if not channel.gtid_positioning:
+            lacks.setdefault(replica.key, "replicates by file and position")
+    if has_begun and lacks:
+        # The downtime of one server must not accept the state of the others.
+        key = min(lacks, key=lambda key: (view.instances[key].downtime is not None, key))
+        description = f"the change to GTIDs is not complete, so a failover may lose replicas: {key} {lacks[key]}"
+        yield Seen(key, description, f"`primacy gtid enable {view.name}` completes it")
+
+
 def partial_partition(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
         fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()

@@ -126,7 +126,7 @@ def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor
             continue
         extra = None if reading is None else extra_of(reading, successor)
         if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED)):
-            abandoned[member.endpoint] = str(extra or "")
+            abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(extra or "")
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
     if not successor.writable:
         effects.append(f"it stays read-only until `primacy read-only {successor.key} off`")

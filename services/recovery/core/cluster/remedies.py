@@ -15,7 +15,7 @@ from services.recovery.core.situation import instance_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.remedy import durability_command
+from services.shared.topology.remedy import durability_command, return_without_gtids
 
 
 def of_two_writers(members: Members, primary: Server, rival: Server) -> tuple[str, str]:
@@ -107,6 +107,8 @@ def of_silent_holders(primary: Server, holders: Sequence[Server]) -> tuple[str, 
 def of_rebuild(server: Server) -> tuple[str, str]:
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", f"`primacy rebuild {server.key}` copies it again"
+    if server.instance is not None and server.instance.allows_anonymous:
+        return f"{server.key} may have transactions that the primary lacks", return_without_gtids(server.key)
     return f"the data of {server.key} differs from that of the primary", _rebuild(server)
 
 

@@ -86,8 +86,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         )
     if server.group is not None:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
-    # In any other mode, one may have transactions without a GTID that the other lacks.
-    if server.flavor is not primary.flavor or not {server.gtid_mode.upper(), primary.gtid_mode.upper()} <= {"", "ON"}:
+    if server.flavor is not primary.flavor or server.allows_anonymous or primary.allows_anonymous:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} and {primary.key} have no comparable GTIDs: attach it by hand"
     for rewound in (primary, server) if situation.automatic or situation.kind is RecoveryKind.REBUILD else ():
         if rewound.rewind is not None and rewound.rewind.reused:

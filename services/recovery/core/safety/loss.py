@@ -41,6 +41,7 @@ _LONGEST: Final = timedelta(days=365)
 """Some servers accept timeouts beyond any calendar."""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
 """MariaDB can persist neither `read_only` nor semi-sync."""
+_ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
 def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held] | None) -> Loss:
@@ -73,6 +74,8 @@ def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tupl
         doubt = "it was not fenced, and may acknowledge commits after a restart"
     elif offer.rebooted and not flushes_each_commit(situation.primary):
         doubt = "its host has restarted, and it did not flush each commit"
+    elif situation.primary.allows_anonymous:
+        doubt = _ANONYMOUS
     state = AcknowledgedState.UNKNOWN if doubt else AcknowledgedState.BOUNDED
     bound = AcknowledgedTransactions(state, str(rescue.logged), found_time=situation.now, process_ended=True)
     return bound, doubt or "the agent of the failed primary read its binary log after its process had ended"
@@ -108,6 +111,8 @@ def _loss_by(
 def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) -> tuple[AcknowledgedTransactions, str]:
     """Return the most that the primary has acknowledged so far with the evidence, or why that is not known."""
     primary, now = situation.primary, situation.now
+    if primary.allows_anonymous:
+        return AcknowledgedTransactions(AcknowledgedState.UNKNOWN, found_time=now), _ANONYMOUS
     if situation.fenced is not None:
         bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(situation.fenced), found_time=now)
         return bound, "the failed primary was made read-only and read afterwards"
@@ -306,6 +311,8 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
     elif former.settings is not None and not flushes_each_commit(former):
         state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
+    elif former.allows_anonymous:
+        state, proof = LossState.UNKNOWN, _ANONYMOUS
     elif only_there:
         state, proof = LossState.BOUNDED, "the current primary lacks these transactions of the former one"
     else:

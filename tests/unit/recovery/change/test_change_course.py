@@ -219,3 +219,8 @@ def test_step_handed_over_unbegun_is_begun_by_the_next_leader() -> None:
     actions = machine.resume(SNAPSHOT, NOW)
     assert [command.step.planned for command in actions.commands] == [1]
     assert servers.sent == []
+
+
+def test_error_refers_to_no_remaining_statement_if_all_were_sent() -> None:
+    done = carried(recovery_of(step(1, undo=False)), Servers(fails=frozenset({1})))
+    assert done.error == "s1:3306: it does not replicate; the statements that were sent stay in effect"

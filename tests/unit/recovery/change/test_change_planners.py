@@ -15,7 +15,18 @@ from services.recovery.core.procedures.changes.procedure import plan_change
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync
-from tests.support.recovery.topologies import READ, UNREADABLE, P, gtids, key, primary, replica, snapshot, uuid
+from tests.support.recovery.topologies import (
+    READ,
+    UNREADABLE,
+    P,
+    gtids,
+    key,
+    mariadb_replica,
+    primary,
+    replica,
+    snapshot,
+    uuid,
+)
 
 ON, OFF = ThreadState.ON, ThreadState.OFF
 PERIOD = timedelta(seconds=1)
@@ -48,6 +59,16 @@ K, R = ChangeKind, ChangeRefusal
 ACKER = SemiSync(replica_enabled=True)
 STATEMENTS = [
     pytest.param(planned(K.START_REPLICATION, stopped()), ["START REPLICA"], id="start"),
+    pytest.param(
+        planned(K.START_REPLICATION, running(io_state=ThreadState.CONNECTING)),
+        ["STOP REPLICA IO_THREAD", "START REPLICA"],
+        id="start one that waits for its next attempt to connect",
+    ),
+    pytest.param(
+        planned(K.START_REPLICATION, mariadb_replica("a", executed=90, io_state=ThreadState.CONNECTING, sql_state=OFF)),
+        ["START ALL SLAVES"],
+        id="start one whose relay log a new connection would delete",
+    ),
     pytest.param(
         planned(K.START_REPLICATION, stopped(semi_sync=SemiSync(True, replica_enabled=False, priority=1))),
         [

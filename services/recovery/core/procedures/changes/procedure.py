@@ -156,8 +156,14 @@ def _problems(plan: ChangePlan, steps: Sequence[Step]) -> Iterator[str]:
     for lane in plan.lanes:
         wrong = [step for planned in lane for step in _attempts(steps, planned, StepKind.CHANGE) if step.error]
         if wrong and not _has_succeeded(lane, steps):
-            clean = has_no_effect(lane, steps)
-            left = "nothing was changed" if clean else "its steps list the statements that remain"
-            if plan.kind is ChangeKind.ENABLE_CLUSTER_GTID and not clean:
-                left = "the completed steps stay, and a repeated request continues"
-            yield f"{wrong[-1].instance}: {wrong[-1].error}; {left}"
+            yield f"{wrong[-1].instance}: {wrong[-1].error}; {_state_after_failure(plan.kind, lane, steps)}"
+
+
+def _state_after_failure(kind: ChangeKind, lane: Sequence[Step], steps: Sequence[Step]) -> str:
+    if has_no_effect(lane, steps):
+        return "nothing was changed"
+    if kind is ChangeKind.ENABLE_CLUSTER_GTID:
+        return "the completed steps stay, and a repeated request continues"
+    if any(end and end.remaining_statements for end in (last_attempt(steps, planned) for planned in lane)):
+        return "its steps list the statements that remain"
+    return "the statements that were sent stay in effect"

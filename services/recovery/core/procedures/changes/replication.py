@@ -24,6 +24,7 @@ from services.recovery.core.operations import (
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
 from services.recovery.core.procedures.steps import change_step, channel_name, start_step, stop_step
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
@@ -36,7 +37,11 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     channel = _attached(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
-    return context.plan((*_semi_sync_at_start(context, replica), start_step(replica, channel, context.request.timeout)))
+    start = start_step(replica, channel, context.request.timeout)
+    if channel.io_state is ThreadState.CONNECTING and not why_not_reconnect(replica, channel.source):
+        # START REPLICA does not wake a thread that waits for its next attempt, by default for a minute.
+        start = replace(start, operations=(StopReplica(Threads.IO, channel_name(replica, channel)), *start.operations))
+    return context.plan((*_semi_sync_at_start(context, replica), start))
 
 
 def plan_restart(context: ChangeContext) -> ChangePlan:
