@@ -108,7 +108,7 @@ async def topology(
 
     async def show_current() -> None:
         current = await _ask(session.suite, cluster)
-        directory = await _directory(session.suite) if output is Form.TEXT else ()
+        directory = await _directory(session.suite, current.clusters) if output is Form.TEXT else ()
         _show(session, output, current, directory, clear=watch)
 
     await (_watch(session.suite, show_current) if watch else show_current())
@@ -140,10 +140,13 @@ async def _findings(suite: Suite) -> Sequence[analysis_pb2.Finding]:
         return ()
 
 
-async def _directory(suite: Suite) -> Sequence[primary_pb2.Primary]:
+async def _directory(suite: Suite, clusters: Sequence[topology_pb2.Cluster]) -> Sequence[primary_pb2.Primary]:
     """Return the published primaries; none if no consensus service responds, so that clusters are still shown."""
     try:
-        return await list_primaries(suite)
+        if len(clusters) != 1:
+            return await list_primaries(suite)
+        request = primary_pb2.GetPrimaryRequest(cluster=clusters[0].cluster_id, allow_stale=True)
+        return [(await suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, request))).primary]
     except CtlError:
         return ()
 

@@ -270,17 +270,18 @@ def _graph_notes(instance: Instance, parent: InstanceKey | None, known: Collecti
     marks = [warn("co-primary")] if instance.co_primary else []
     for channel in instance.channels:
         source = channel.source
-        label = f" (channel {channel.name})" if channel.name else ""
+        label = _channel_label(channel)
         if source.host.startswith(DETACHED):
             marks.append(warn(f"detached from {InstanceKey(source.host.removeprefix(DETACHED), source.port)}{label}"))
         elif source not in known:
             marks.append(warn(f"replicates from unknown {source}{label}"))
         elif source != parent and not (instance.co_primary and parent is None):
             marks.append(dim(f"replicates from {source}{label}"))
-    for channel in instance.upstreams:
-        label = f" (channel {channel.name})" if channel.name else ""
-        marks.append(dim(f"upstream {channel.endpoint}{label}"))
-    return marks
+    return marks + [dim(f"upstream {channel.endpoint}{_channel_label(channel)}") for channel in instance.upstreams]
+
+
+def _channel_label(channel: ReplicationChannel) -> str:
+    return f" (channel {channel.name})" if channel.name else ""
 
 
 def _problem_notes(instance: Instance) -> list[Span]:

@@ -228,6 +228,9 @@ def _consensus(node: FakeNode, server: GrpcServer) -> None:
             return node.answer("ListPolicies", request)  # type: ignore[no-any-return]
 
     class Primaries(primary_pb2_grpc.PrimaryServiceServicer):
+        async def GetPrimary(self, request: Any, _: Any) -> primary_pb2.GetPrimaryResponse:
+            return node.answer("GetPrimary", request)  # type: ignore[no-any-return]
+
         async def ListPrimaries(self, request: Any, _: Any) -> primary_pb2.ListPrimariesResponse:
             return node.answer("ListPrimaries", request)  # type: ignore[no-any-return]
 

@@ -148,6 +148,16 @@ async def test_hosts_are_listed_asked_for_and_cleared() -> None:
     assert list(json.loads(cleared.out)["nodes"].values()) == ["2"]
 
 
+async def test_topology_of_one_cluster_reads_only_its_entry_of_the_directory() -> None:
+    topology, entry = discovery_pb2.GetTopologyResponse(), primary_pb2.GetPrimaryResponse()
+    topology.snapshot.clusters.add(cluster_id="id", alias="orders", primary=P)
+    topology.snapshot.instances.add(endpoint=P, cluster_id="id")
+    entry.primary.cluster_id = "id"
+    entry.primary.subclusters.add(name="dr", standby=True, endpoints=[R])
+    async with one_node(GetTopology=topology, GetPrimary=entry) as node:
+        assert f"standby dr: {R}" in (await ask(node, "topology", "orders")).out
+
+
 async def test_topology_of_a_file_is_drawn_as_a_picture(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     file.write_text('{"instances": [{"endpoint": "p"}], "policy": {"prevent_cross_region": true}}')
