@@ -27,6 +27,7 @@ from services.recovery.execute.accounts import Credentials, ReplicationAccount, 
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.mysql.provision import provision
+from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.integrations.hooks.caller import open_hook_channel
 from services.recovery.integrations.notifications.messages import (
@@ -96,13 +97,15 @@ def credentials(settings: RecoverySettings) -> Credentials:
     def account(user: str, file: Path | None) -> ReplicationAccount | None:
         return ReplicationAccount(user, read_setting_file(file, "", str)) if user else None
 
+    passwords = UpstreamPasswords(
+        settings.mysql_password_file.parent if settings.mysql_password_file else settings.data_dir
+    )
     return Credentials(
         settings.mysql_replication_credentials_query,
         account(settings.mysql_replication_user, settings.mysql_replication_password_file),
         account(settings.mysql_clone_user, settings.mysql_clone_password_file),
-        upstream_password=UpstreamPasswords(
-            settings.mysql_password_file.parent if settings.mysql_password_file else settings.data_dir
-        ),
+        upstream_password=passwords,
+        upstream_login=UpstreamLogins(passwords, verified_only=settings.mysql_verified_only),
     )
 
 

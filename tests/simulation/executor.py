@@ -33,7 +33,9 @@ class ModelExecutor(StepExecutor):
     def __init__(self, process: Process, state: NodeState, witness: Witness, connect_timeout: timedelta) -> None:
         connection = ConnectionSettings("primacy", "", connect_timeout=connect_timeout)
         settings = ExecutorSettings(
-            connection, credentials=Credentials(upstream_password=str), servers=lambda: state.snapshot
+            connection,
+            credentials=Credentials(upstream_password=str, upstream_login=lambda *_: ""),
+            servers=lambda: state.snapshot,
         )
         super().__init__(settings, _ModelAdapter(process, settings, witness))
 

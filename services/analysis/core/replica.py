@@ -12,20 +12,13 @@ from typing import Final
 import msgspec
 
 from services.analysis.core.memory import Memory
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, TOO_MANY_CONNECTIONS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, GroupMemberRole
 
-# Errors of a login that last until the account or the channel is changed.
-ACCOUNT_ERRORS: Final = frozenset({
-    1045, 1698, 1820, 1862,  # Wrong or expired password.
-    1129, 1130,  # Host blocked or not allowed.
-    3118, 3955, 4150, 4151,  # Account locked.
-    1251, 1524, 2059, 2061, 3159,  # Authentication method or TLS required; 2061 follows a new password without TLS.
-})  # fmt: skip
-# Errors of a login that only a running server can cause: these, and too many connections.
-_REJECTIONS: Final = ACCOUNT_ERRORS | {1040, 1203, 1226}
+# Errors of a login that only a running server can cause.
+_REJECTIONS: Final = ACCOUNT_ERRORS | TOO_MANY_CONNECTIONS
 # Error numbers of a failed or lost connection: these, broken packets, and errors of the client library. The number
 # takes precedence over the text, because texts are translated and reworded; without a number, the text is enough.
 CONNECTION_ERRORS: Final = _REJECTIONS | {

@@ -324,7 +324,11 @@ class ClusterView:
         if server.group is not None and server.group.state is GroupMemberState.ONLINE:
             return None  # It is ahead whenever it was read later: see `progress`.
         extra = extra_of(server, primary)
-        return written_by(self.instances.values(), extra) if extra and self.cluster.upstreams else extra
+        return extra and self.without_imports(extra)
+
+    def without_imports(self, transactions: GtidSet) -> GtidSet:
+        """Return the transactions that exist only in the cluster: a primary gets imported ones from its upstream."""
+        return written_by(self.instances.values(), transactions) if self.cluster.upstreams else transactions
 
     def feeds(self, key: InstanceKey) -> list[InstanceKey]:
         """Return the direct replicas that still receive from an instance, whatever their other channels do.

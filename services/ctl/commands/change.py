@@ -309,7 +309,10 @@ async def restart(
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
 ) -> Exit:
-    """Restart both replication threads."""
+    """Restart both replication threads.
+
+    An accepted upstream also gets the present password from its file.
+    """
     request = pb.RestartReplicationRequest(**_waiting(channel, step_timeout))
     return await change.run(session, request, "Replication on {instance} was restarted.")
 

@@ -148,6 +148,13 @@ async def accept_upstream(
     password_name: Annotated[
         str, typer.Option(metavar="NAME", help="The nodes have its password in `upstream-NAME`. Default: its user.")
     ] = "",
+    login_check: Annotated[
+        bool | None,
+        typer.Option(
+            "--login-check/--no-login-check",
+            help="The nodes log in to its source to check their password. Default: as before, at first on.",
+        ),
+    ] = None,
     reason: ReasonOption = "",
     plan: PlanOption = False,
 ) -> None:
@@ -157,7 +164,12 @@ async def accept_upstream(
     another server, such as without GTIDs.
     """
     request = pb.AcceptUpstreamRequest(
-        cluster=cluster, channel=channel, password_name=password_name, reason=reason, validate_only=plan
+        cluster=cluster,
+        channel=channel,
+        password_name=password_name,
+        skip_login_check=None if login_check is None else not login_check,
+        reason=reason,
+        validate_only=plan,
     )
     await _declare(session, request)
 

@@ -57,7 +57,12 @@ def _upstream(upstream: Upstream) -> Line:
     name = f", channel {upstream.channel.name}" if upstream.channel.name else ""
     state = (good if upstream.state == Upstream.STATE_ACCEPTED else warn)(enum_word(Upstream.State, upstream.state))
     return line(
-        "upstream ", endpoint_text(upstream.channel.source), f"{name}: ", state, ", stopped" if upstream.stopped else ""
+        "upstream ",
+        endpoint_text(upstream.channel.source),
+        f"{name}: ",
+        state,
+        ", stopped" if upstream.stopped else "",
+        ", no login check" if upstream.skip_login_check else "",
     )
 
 

@@ -69,9 +69,13 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         return pb.SetPartnerResponse(declaration=_to_proto(outcome))
 
     async def AcceptUpstream(self, request: pb.AcceptUpstreamRequest, context: Any) -> pb.AcceptUpstreamResponse:
-        channel = fields_from_request(request, "cluster").get("channel")
+        fields = fields_from_request(request, "cluster")
         outcome = await self._declarations.accept_upstream(
-            request.cluster, channel, request.password_name, dry_run=request.validate_only
+            request.cluster,
+            fields.get("channel"),
+            request.password_name,
+            skip_login_check=fields.get("skip_login_check"),
+            dry_run=request.validate_only,
         )
         return pb.AcceptUpstreamResponse(declaration=_to_proto(outcome))
 

@@ -314,7 +314,9 @@ class Declarations:
 
         return await self._repeating(attempt)
 
-    async def accept_upstream(self, cluster: str, channel: str | None, password_name: str, *, dry_run: bool) -> Outcome:
+    async def accept_upstream(
+        self, cluster: str, channel: str | None, password_name: str, *, skip_login_check: bool | None, dry_run: bool
+    ) -> Outcome:
         async def attempt() -> Outcome:
             record = self._idle(self._record(cluster))
             members = self._state.snapshot.members(record.cluster_id)
@@ -324,7 +326,9 @@ class Declarations:
             ]
             if not servers:
                 raise DeclarationRefused(f"no server of {cluster} is known: `primacy discover {record.endpoint}`")
-            declaration = declarations.acceptance(record, servers, channel, password_name)
+            declaration = declarations.acceptance(
+                record, servers, channel, password_name, skip_login_check=skip_login_check
+            )
             return await self._apply(record, declaration, dry_run=dry_run)
 
         return await self._repeating(attempt)

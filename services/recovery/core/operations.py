@@ -543,9 +543,36 @@ class ConnectUpstream(ChangeSource, frozen=True, kw_only=True):
 
 
 class ExpectPassword(Operation, frozen=True):
-    """Fails its step unless this node has the password of an upstream."""
+    """Fails its step unless this node has the password of an upstream.
+
+    Attributes:
+        stored_in: The channel that must have the same password, if the server shows it.
+        login: The source that must accept it from this node, with the options of the connection.
+    """
 
     password_name: str
+    stored_in: str | None = None
+    login: ChannelConfig | None = None
+
+
+class SetPassword(Operation, frozen=True):
+    """Gives an upstream the password that the nodes have under a name. Its IO thread is stopped; on MariaDB, both are.
+
+    Attributes:
+        heartbeat_period: The channel's, which MariaDB would reset.
+    """
+
+    channel: str
+    password_name: str
+    heartbeat_period: timedelta | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        password = f"{dialect.source_word}_PASSWORD = {MASK}"
+        return (change_channel(dialect, self.channel, password, *_kept_heartbeat(dialect, self.heartbeat_period)),)
+
+
+def _kept_heartbeat(dialect: Dialect, period: timedelta | None) -> list[str]:
+    return [f"MASTER_HEARTBEAT_PERIOD = {period.total_seconds():.3f}"] if dialect.mariadb and period is not None else []
 
 
 class SetFilters(Operation, frozen=True):
@@ -572,10 +599,8 @@ class SetDelay(Operation, frozen=True):
     heartbeat_period: timedelta | None = None
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        options = [f"{dialect.source_word}_DELAY = {int(self.delay.total_seconds())}"]
-        if dialect.mariadb and self.heartbeat_period is not None:
-            options.append(f"MASTER_HEARTBEAT_PERIOD = {self.heartbeat_period.total_seconds():.3f}")
-        return (change_channel(dialect, self.channel, *options),)
+        delay = f"{dialect.source_word}_DELAY = {int(self.delay.total_seconds())}"
+        return (change_channel(dialect, self.channel, delay, *_kept_heartbeat(dialect, self.heartbeat_period)),)
 
     def apply(self, instance: Instance) -> Instance:
         return _with_channel(instance, self.channel, sql_delay=self.delay)

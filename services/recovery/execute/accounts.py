@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from services.shared.mysql.change_source import ChannelConfig
+from services.shared.mysql.dialect import Dialect
 from services.shared.runtime.values import read_secret
 
 
@@ -32,9 +34,12 @@ class UpstreamPasswords:
 
     directory: Path = Path()
 
+    def file(self, name: str) -> Path:
+        return self.directory / f"upstream-{name}"
+
     def __call__(self, name: str) -> str:
         """Return the present password, or raise `PasswordMissing`."""
-        file = self.directory / f"upstream-{name}"
+        file = self.file(name)
         try:
             return read_secret(file)
         except (OSError, ValueError) as error:
@@ -51,6 +56,7 @@ class Credentials:
         cloning: The account with which a server copies another one; None: primacy's own.
         promoted: Accounts of channels that a promotion deleted, by cluster ID. In memory only: with two servers, there
             is no other copy with which the former primary could replicate.
+        upstream_login: Returns why a source does not accept the password with a name; empty if it does.
     """
 
     query: str = ""
@@ -58,3 +64,4 @@ class Credentials:
     cloning: ReplicationAccount | None = None
     promoted: dict[str, ReplicationAccount] = field(default_factory=dict, repr=False)
     upstream_password: Callable[[str], str] = field(default_factory=UpstreamPasswords)
+    upstream_login: Callable[[ChannelConfig, str, Dialect], str] = lambda *_: "no login was tried"

@@ -16,12 +16,14 @@ from services.recovery.core.commands import StepResult
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     ChangeSource,
+    ExpectPassword,
     ExpectSource,
     ObserveWorkload,
     Operation,
     Operations,
     PositionOf,
     RequestPublicKey,
+    SetPassword,
     SetReadOnly,
     StartReplica,
     StartReplicaUntil,
@@ -49,6 +51,7 @@ from services.recovery.execute.steps import (
     thread_errors,
     why_not_applying,
 )
+from services.recovery.execute.upstream import expect_password, upstream_password
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
@@ -178,6 +181,10 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation.at(_position(work, operation.position_of)))
         case ChangeSource() if operation.config.password is not None:
             work.send(operation, password=_password(work, operation))
+        case ExpectPassword():
+            expect_password(work, operation)
+        case SetPassword():
+            work.send(operation, password=upstream_password(work, operation.password_name))
         case StartReplica():
             _start(work, operation)
         case SetReadOnly():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from services.recovery.core.commands import StepResult
 from services.recovery.core.operations import (
     ConnectUpstream,
@@ -12,11 +14,13 @@ from services.recovery.core.operations import (
     StopReplica,
 )
 from services.recovery.core.procedures.upstream import spent_channels
-from services.recovery.execute.accounts import PasswordMissing
+from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.applier import end_waiting_appliers
+from services.recovery.execute.session import Session
 from services.recovery.execute.steps import AnyWork, StepFailed
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.upstreams import channel_option
 
 
 def change_upstreams(work: AnyWork) -> StepResult:
@@ -40,8 +44,8 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
     for index, operation in enumerate(operations):
         remaining, password = operations[index:], None
         match operation:
-            case ExpectPassword(password_name=name):
-                _password(work, name, remaining)
+            case ExpectPassword():
+                expect_password(work, operation, remaining)
                 continue
             case StopReplica() | ResetReplica() if operation.channel not in removable:
                 continue
@@ -56,7 +60,7 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
             case ConnectUpstream(config=config, password_name=name):
                 if config.name in in_use:
                     raise StepFailed(f"its channel {config.name!r} is still in use within the cluster", remaining)
-                password = _password(work, name, remaining)
+                password = upstream_password(work, name, remaining)
         try:
             work.send_all(remaining[:1], remaining[1:], password)
         except StepFailed:
@@ -65,7 +69,39 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
             raise
 
 
-def _password(work: AnyWork, name: str, remaining: Operations) -> str:
+class PasswordProblem(NamedTuple):
+    evidence: str
+    remedy: str
+
+
+def password_problem(check: ExpectPassword, session: Session, credentials: Credentials) -> PasswordProblem | None:
+    """Return why this node's password is not known to work. The comparison comes first: it cannot lock the account."""
+    file, store = (
+        f"the file upstream-{check.password_name}",
+        "store the password of the upstream's account in that file",
+    )
+    try:
+        password = credentials.upstream_password(check.password_name)
+        stored = None if check.stored_in is None else session.stored_account(check.stored_in)
+        if stored is not None and stored.password != password:
+            restart = f"`primacy replication restart {session.key}{channel_option(check.stored_in or '')}`"
+            evidence = f"{file} has another password than the channel"
+            return PasswordProblem(evidence, f"{store}; if the file has the newer one: {restart}")
+        if check.login and (error := credentials.upstream_login(check.login, check.password_name, session.dialect)):
+            skip = f"`primacy upstream accept {session.key}{channel_option(check.login.name)} --no-login-check`"
+            evidence = f"a login to {check.login.source} with {file} failed: {error}"
+            return PasswordProblem(evidence, f"{store}; if only the members can log in there: {skip}")
+    except PasswordMissing as missing:
+        return PasswordProblem(str(missing), store)
+    return None
+
+
+def expect_password(work: AnyWork, check: ExpectPassword, remaining: Operations = ()) -> None:
+    if problem := password_problem(check, work.session, work.credentials):
+        raise StepFailed(f"on the leader, {problem.evidence}; {problem.remedy}", remaining)
+
+
+def upstream_password(work: AnyWork, name: str, remaining: Operations = ()) -> str:
     try:
         return work.credentials.upstream_password(name)
     except PasswordMissing as missing:

@@ -18,6 +18,14 @@ REASONABLE_LAG = timedelta(seconds=10)
 
 BINLOG_UNAVAILABLE: Final = frozenset({1236, 13114})
 """Errors of an IO thread whose source has purged what the replica needs, or does not know its position."""
+ACCOUNT_ERRORS: Final = frozenset({
+    1045, 1698, 1820, 1862,  # Wrong or expired password.
+    1129, 1130,  # Host blocked or not allowed.
+    3118, 3955, 4150, 4151,  # Account locked.
+    1251, 1524, 2059, 2061, 3159,  # Authentication method or TLS required; 2061 follows a new password without TLS.
+})  # fmt: skip
+"""Errors of a login that last until the account or the channel is changed."""
+TOO_MANY_CONNECTIONS: Final = frozenset({1040, 1203, 1226})
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,3 +211,4 @@ class Upstream:
     password_name: str = ""
     stopped: bool = False
     server_uuid: str = ""
+    skip_login_check: bool = False

@@ -78,7 +78,12 @@ def described(channel: ReplicationChannel) -> str:
 
 def command_for(verb: str, cluster: object, channel: ReplicationChannel) -> str:
     """Return `primacy upstream VERB` for a channel, as remedies quote it."""
-    return f"`primacy upstream {verb} {cluster}{f' --channel {channel.name}' if channel.name else ''}`"
+    return f"`primacy upstream {verb} {cluster}{channel_option(channel.name)}`"
+
+
+def channel_option(name: str) -> str:
+    """Return what follows the argument of a command to select a channel."""
+    return f" --channel {name}" if name else ""
 
 
 def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequence[Instance]) -> str:

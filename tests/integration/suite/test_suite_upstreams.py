@@ -10,11 +10,12 @@ import pytest
 
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
+from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.imports import make_outside_source, start_import
 from tests.support.lab.replication import is_replicating
 from tests.support.lab.writer import Writer
 from tests.support.operator import Operator, suite_of
+from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
@@ -32,6 +33,25 @@ async def _has_imported(server: LabInstance, source: LabInstance) -> bool:
     return await server.query(query) == await source.query(query)
 
 
+async def _is_importing(server: LabInstance) -> bool:
+    (row,) = await server.query("SHOW REPLICA STATUS" if server.flavor is Flavor.MYSQL else "SHOW ALL SLAVES STATUS")
+    return [state for column, state in row.items() if column.endswith("_Running")] == ["Yes", "Yes"]
+
+
+async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
+    operator = Operator(suite, fleet)
+    await suite.leader()
+    await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
+    await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
+    await operator.run("name set {p} shop")
+    await start_import(fleet["p"], fleet["x"])
+
+    async def is_found() -> bool:
+        return "legacy: found" in await operator.run("members {p}")
+
+    await eventually(is_found, within=20, message=suite.logs)
+
+
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a x", flavor=flavor)
@@ -40,17 +60,9 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
     account = source.credentials.replication
     async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
-        await suite.leader()
-        await eventually(node.primaries, within=60, retry_on=grpc.aio.AioRpcError)
-        await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
-        await operator.run("name set {p} shop")
-        await start_import(fleet["p"], source)
-
-        async def is_found() -> bool:
-            return "legacy: found" in await operator.run("members {p}")
+        await _import_into_shop(suite, fleet)
 
         with Writer([source], first_id=_IMPORTED, pause_s=0.02), Writer([fleet["p"], fleet["a"]], pause_s=0.02):
-            await eventually(is_found, within=20, message=suite.logs)
             assert "not accepted as an upstream" in await operator.run("switchover shop --to {a}", code=1)
             await operator.run("upstream accept shop")
             assert f"upstream-{account.user}" in await operator.run("switchover shop --to {a}", code=1)
@@ -76,3 +88,58 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
         await operator.run("upstream remove shop")
         assert not await _channels(fleet["p"])
         assert account.password not in str(await node.recoveries())
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a x", flavor=flavor)
+    source, account = fleet["x"], fleet.credentials.replication
+    await make_outside_source(source, [fleet["p"], fleet["a"]])
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
+        operator, file = Operator(suite, fleet), tmp_path / "suite" / f"upstream-{account.user}"
+
+        async def await_status(text: str) -> None:
+            async def matches() -> bool:
+                return text in await operator.run("status shop --output json", code=None)
+
+            await eventually(matches, within=40, message=suite.logs)
+
+        await _import_into_shop(suite, fleet)
+        file.write_text("mistyped")
+        await operator.run("upstream accept shop")
+        await await_status("upstream-password")
+        for command in ("switchover shop --to {a}", "replication restart {p}"):
+            assert file.name in await operator.run(command, code=1)
+            assert await _is_importing(fleet["p"])
+
+        (user,) = await source.query(f"SELECT Host AS host FROM mysql.user WHERE User = '{account.user}'")
+        rotation = f"ALTER USER '{account.user}'@'{user['host']}' IDENTIFIED BY 'after-rotation'"
+        await source.execute("SET sql_log_bin = 0", rotation, "SET sql_log_bin = 1")
+        file.write_text(account.password)
+        assert "1045" in await operator.run("switchover shop --to {a}", code=1)
+        await operator.run("upstream accept shop --no-login-check")
+        await await_status("a dry run promotes")
+
+        await operator.run("upstream accept shop --login-check")
+        await await_status("upstream-password")
+        file.write_text("after-rotation")
+        await operator.run("replication restart {p}")
+        assert await _is_importing(fleet["p"])
+        await await_status("a dry run promotes")
+
+        file.write_text("mistyped")
+        fleet["p"].kill()
+        repair = f"replication start {fleet['a'].endpoint} --channel legacy"
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
+
+        async def is_repair_shown() -> bool:
+            findings = await operator.run("findings --output json", code=None)
+            return file.name in findings and repair in findings
+
+        await eventually(is_repair_shown, within=40, message=suite.logs)
+        file.write_text("after-rotation")
+        output = await operator.run(repair)
+        await source.execute("CREATE DATABASE private", f"INSERT INTO app.writes (id) VALUES ({_IMPORTED})")
+        await eventually(partial(_has_imported, fleet["a"], source), within=20)
+        assert not await fleet["a"].query("SHOW DATABASES LIKE 'private'")
+        assert "after-rotation" not in f"{output}{suite.logs()}{await suite.node(1).recoveries()}"

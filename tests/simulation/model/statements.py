@@ -155,6 +155,8 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
             raise StatementFailed(str(server.key), _NOT_CONFIGURED, "The server is not configured as replica")
         case op.StartReplica(threads=threads):
             channel.start(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
+        case op.SetPassword():
+            _change_options(server, info, channel.io_state)
         case op.SetDelay(delay=delay):
             _change_options(server, replace(info, delay_s=delay.total_seconds()), channel.sql_state)
         case op.SetChannelTimers(heartbeat_period=heartbeat, connect_retry=retry, net_timeout=net_timeout):

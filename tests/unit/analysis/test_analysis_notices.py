@@ -276,9 +276,10 @@ def test_upstream_can_be_accepted_only_in_a_cluster_with_a_record(epoch: int, fi
     assert remedy.startswith(first)
 
 
-def test_remedy_for_a_refused_login_of_an_upstream_names_the_password_file() -> None:
+@pytest.mark.parametrize("error", [1045, 2061])
+def test_remedy_for_a_refused_login_of_an_upstream_names_the_password_file(error: int) -> None:
     cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED, "importer"),))
-    importer = replace(P, upstreams=(replace(IMPORT, io_state=ThreadState.CONNECTING, io_errno=1045),))
+    importer = replace(P, upstreams=(replace(IMPORT, io_state=ThreadState.CONNECTING, io_errno=error),))
 
     reported = check_cluster(ClusterView(cluster, (importer, R1, R2), AROUND))
 
@@ -548,6 +549,16 @@ def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None
     back = replace(FENCED, flavor=Flavor.MARIADB, executed_gtid_set="0-9-110")
     told = notices(present, R1, back, context=replace(AROUND, recoveries=[ended()]))
     assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ["0-9-109-110"]
+
+
+def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> None:
+    cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
+    servers = executed(P, f"{THEIRS}:1-5"), R1, executed(FENCED, f"{THEIRS}:1-9")
+
+    reported = check_cluster(ClusterView(cluster, servers, replace(AROUND, recoveries=[ended()])))
+
+    (remedy,) = (notice.remedy for notice in reported if notice.kind is A.CAN_REJOIN)
+    assert remedy.startswith(f"wait until {P.key} has imported as much; then `primacy rejoin db9:3306`")
 
 
 def test_a_fenced_former_primary_can_rejoin() -> None:

@@ -412,6 +412,7 @@ CLUSTER = Cluster(
             channel=FULL.channels[0],
             state=UpstreamState.ACCEPTED,
             stopped=True,
+            skip_login_check=True,
             password_name="upstream-repl",
             server_uuid="a",
         ),

@@ -15,12 +15,12 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 
 from services.analysis.core.kinds import FindingKind
-from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
+from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
 from services.shared.mysql.extra_transactions import extra_of, lost_own, why_cannot_catch_up
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
-from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
@@ -438,6 +438,9 @@ def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -
     is_incomparable = primary is not None and extra is None and replica.mariadb_gtid_state is not None
     if is_incomparable or (extra and (upstream is None or not upstream.sources)):
         remedy = f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
+        if primary and extra and not view.without_imports(extra):
+            wait = f"wait until {primary.key} has imported as much; then `primacy rejoin {replica.key}`"
+            remedy = f"{wait}; if the import has ended: {remedy}"
     elif primary and (reason := why_cannot_catch_up(replica, primary)):
         remedy = f"`primacy rebuild {replica.key}` replaces its data; {reason}"
     else:

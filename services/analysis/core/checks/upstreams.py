@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from services.analysis.core.view import ClusterView, Seen
-from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
+from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import channel_of, command_for, described, is_stopped_by_hand, why_immovable
-
-_ACCESS_DENIED: Final = 1045
+from services.shared.topology.upstreams import (
+    channel_of,
+    channel_option,
+    command_for,
+    described,
+    is_stopped_by_hand,
+    why_immovable,
+)
 
 
 def _left_behind(server: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
@@ -77,8 +81,7 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
         if upstream.state is not UpstreamState.ACCEPTED:
             continue
         channel, name = channel_of(primary, upstream), described(upstream.channel)
-        option = f" --channel {upstream.channel.name}" if upstream.channel.name else ""
-        start = f"`primacy replication start {primary.key}{option}`"
+        start = f"`primacy replication start {primary.key}{channel_option(upstream.channel.name)}`"
         if channel is None:
             attempts = f"`primacy recoveries --cluster {view.name}` lists the attempts to create it"
             yield Seen(primary.key, f"it lacks {name}", attempts)
@@ -92,10 +95,10 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
             )
             cause = f" (error {number}: {error})" if number else ""
             repair = "remove the cause"
-            if number == _ACCESS_DENIED:  # The file is read only when the channel is created.
+            if number == channel.io_errno and number in ACCOUNT_ERRORS:
                 repair = (
-                    f"check the password in the file upstream-{upstream.password_name} on every node;"
-                    f" then stop the channel on {primary.key}, and set its password by SQL"
+                    f"check the password in the file upstream-{upstream.password_name} on every node"
+                    f" and the account on {channel.endpoint}"
                 )
             yield Seen(primary.key, f"{name} does not import{cause}", f"{repair}, then {start}")
         elif channel.lag is not None and channel.lags(view.context.lag):

@@ -182,7 +182,12 @@ def partnership(record: PublishedPrimary, servers: Sequence[Instance], partner: 
 
 
 def acceptance(
-    record: PublishedPrimary, servers: Sequence[Instance], name: str | None, password_name: str
+    record: PublishedPrimary,
+    servers: Sequence[Instance],
+    name: str | None,
+    password_name: str,
+    *,
+    skip_login_check: bool | None,
 ) -> Declaration:
     """Accept an upstream with the options that it has on the primary, or else had on a former one."""
     upstream = _upstream(record, name)
@@ -198,11 +203,17 @@ def acceptance(
         raise DeclarationRefused(
             "the name of a password has only letters, digits, `.`, `_` and `-`: see --password-name"
         )
-    accepted = Upstream(options_of(channel), UpstreamState.ACCEPTED, password_name, upstream.stopped)
+    skips = upstream.skip_login_check if skip_login_check is None else skip_login_check
+    accepted = Upstream(
+        options_of(channel), UpstreamState.ACCEPTED, password_name, upstream.stopped, skip_login_check=skips
+    )
     effects = [
         f"{described(channel)} moves with the role of the primary",
         f"each node needs the password of {channel.settings.user} in the file upstream-{password_name},"
         " beside mysql.password_file; `primacy status` reports a node that lacks it",
+        "no node tries that password, so a wrong one may be noticed only on a new primary"
+        if skips
+        else f"each node tries that password with a login to {channel.endpoint}",
     ]
     if channel.settings.filters not in (None, ReplicationFilters()):
         effects.append(

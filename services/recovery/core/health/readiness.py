@@ -287,11 +287,9 @@ def privileges_missing(server: InstanceKey, privileges: Sequence[str], grant: st
     return not_ready("privileges-missing", evidence, f"run `{grant}`", server)
 
 
-def upstream_password_unusable(node: str, problem: str) -> Condition:
-    evidence = f"an import could not move to a new primary: on {node}, {problem}"
-    return not_ready(
-        "upstream-password", evidence, f"store the password of the upstream's account in that file on {node}"
-    )
+def upstream_password_unusable(node: str, problem: str, remedy: str) -> Condition:
+    evidence = f"an import might not continue on a new primary: on {node}, {problem}"
+    return not_ready("upstream-password", evidence, f"on {node}, {remedy}")
 
 
 def replication_account_missing(node: str, server: InstanceKey) -> Condition:

@@ -15,18 +15,29 @@ from services.recovery.core.operations import (
     ConnectUpstream,
     ExpectPassword,
     Operation,
+    Operations,
     ResetReplica,
     SetFilters,
+    SetPassword,
     SetSemiSync,
     StartReplica,
     StopReplica,
+    Threads,
+    dialect_of,
 )
 from services.recovery.core.positions import applied_all
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.situation import Situation
 from services.shared.mysql.change_source import ChannelConfig
-from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
+from services.shared.topology.channel import (
+    ACCOUNT_ERRORS,
+    ReplicationChannel,
+    ReplicationFilters,
+    ThreadState,
+    Upstream,
+    UpstreamState,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_of, command_for, described
 
@@ -70,10 +81,51 @@ def upstream_steps(
 
 def release_steps(primary: Instance, upstreams: Sequence[Upstream]) -> list[Step]:
     """Return the step that takes the upstreams from a working primary, if this node could create them again."""
-    accepted = (upstream for upstream in upstreams if upstream.state is UpstreamState.ACCEPTED)
-    checks = [ExpectPassword(upstream.password_name) for upstream in accepted]
+    checks = password_checks(primary, upstreams)
     steps = upstream_steps(primary, upstreams, is_primary=False)
     return [replace(step, operations=(*checks, *step.operations)) for step in steps]
+
+
+def password_checks(server: Instance, upstreams: Sequence[Upstream]) -> list[ExpectPassword]:
+    """Return the checks which show that a node could create the upstreams of a server again.
+
+    A channel that cannot connect is reported itself: a further login proves nothing, nor does a refused password.
+    """
+    checks = []
+    for upstream in upstreams:
+        if upstream.state is UpstreamState.ACCEPTED:
+            channel = channel_of(server, upstream)
+            stored_in = None if channel is None or channel.io_errno in ACCOUNT_ERRORS else channel.name
+            checks.append(ExpectPassword(upstream.password_name, stored_in, _login(upstream, channel)))
+    return checks
+
+
+def _login(upstream: Upstream, channel: ReplicationChannel | None) -> ChannelConfig | None:
+    return None if upstream.skip_login_check or channel is None or channel.io_errno else _config(upstream)
+
+
+def password_renewal(server: Instance, channel: ReplicationChannel, upstreams: Sequence[Upstream]) -> Operations:
+    """Return the operations that stop an accepted upstream and give it the password of this node.
+
+    There are none for a channel with another source or account than the accepted one, and none while it has an error
+    that is not about its account: the password could not be tried.
+    """
+    upstream = next((upstream for upstream in upstreams if channel_of(server, upstream) == channel), None)
+    if upstream is None or upstream.state is not UpstreamState.ACCEPTED:
+        return ()
+    if _account(channel) != _account(upstream.channel) or channel.io_errno not in {0, *ACCOUNT_ERRORS}:
+        return ()
+    keep_relay_log = () if dialect_of(server).mariadb else (StartReplica(Threads.SQL, channel.name),)
+    return (
+        ExpectPassword(upstream.password_name, login=_login(upstream, channel)),
+        StopReplica(channel=channel.name),
+        *keep_relay_log,
+        SetPassword(channel.name, upstream.password_name, channel.heartbeat_period),
+    )
+
+
+def _account(channel: ReplicationChannel) -> object:
+    return channel.endpoint, channel.settings and channel.settings.user
 
 
 def _operations(server: Instance, upstream: Upstream, *, is_primary: bool, starts: bool) -> Iterator[Operation]:
@@ -97,9 +149,9 @@ def spent_channels(primary: Instance) -> list[str]:
     return [channel.name for channel in left_over if applied_all(primary, channel.source)]
 
 
-def _creation(upstream: Upstream) -> Iterator[Operation]:
+def _config(upstream: Upstream) -> ChannelConfig:
     like = upstream.channel
-    config = ChannelConfig(
+    return ChannelConfig(
         like.source,
         like.name,
         password="",
@@ -108,7 +160,11 @@ def _creation(upstream: Upstream) -> Iterator[Operation]:
         tls=like.tls,
         settings=like.settings,
     )
-    yield ConnectUpstream(config, password_name=upstream.password_name)
+
+
+def _creation(upstream: Upstream) -> Iterator[Operation]:
+    like = upstream.channel
+    yield ConnectUpstream(_config(upstream), password_name=upstream.password_name)
     if (
         like.settings is not None
         and like.settings.filters is not None

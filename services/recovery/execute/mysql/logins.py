@@ -24,22 +24,22 @@ from services.recovery.core.health.readiness import (
     startup_problem,
     upstream_password_unusable,
 )
+from services.recovery.core.operations import ExpectPassword
 from services.recovery.core.procedures.rebuild import is_cloned
-from services.recovery.execute.accounts import PasswordMissing
+from services.recovery.core.procedures.upstream import password_checks
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import describe
+from services.recovery.execute.upstream import password_problem
 from services.recovery.execute.waiting import TimeLimit
 from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
 from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.logs import TaskThreads
-from services.shared.topology.channel import Upstream, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.upstreams import channel_of
 
 _PERIOD_S: Final = 60.0
 _RETRY_S: Final = 2.0
@@ -147,7 +147,7 @@ class LoginChecks:
             logins.version = versions[cluster_id]
             logins.servers = [server for server in topology.members(cluster_id) if self._is_checked(server)]
             accounts = {server.key: _accounts_of(server) for server in logins.servers}
-            upstreams = self._accepted_upstreams(cluster_id)
+            upstreams = [self._password_checks(server) for server in logins.servers]
             if logins.basis != (accounts, password, upstreams):
                 logins.basis, logins.valid_until_s = (accounts, password, upstreams), 0.0
                 logins.due_s = min(logins.due_s, now_s)
@@ -155,23 +155,9 @@ class LoginChecks:
                 logins.users.clear()
             await asyncio.sleep(0)
 
-    def _accepted_upstreams(self, cluster_id: str) -> list[Upstream]:
-        record = self._node.state.primaries.get(cluster_id)
-        return [
-            upstream for upstream in (record.upstreams if record else ()) if upstream.state is UpstreamState.ACCEPTED
-        ]
-
-    def _upstream_problem(self, session: MysqlSession, server: Instance) -> str:
-        """Return why this node could not create an upstream. Only MySQL shows the password of a channel."""
-        for upstream in self._accepted_upstreams(server.cluster_id):
-            try:
-                password = self._settings.credentials.upstream_password(upstream.password_name)
-            except PasswordMissing as missing:
-                return str(missing)
-            stored = session.stored_account(upstream.channel.name) if channel_of(server, upstream) else None
-            if stored is not None and stored.password != password:
-                return f"the file upstream-{upstream.password_name} has another password than the channel"
-        return ""
+    def _password_checks(self, server: Instance) -> list[ExpectPassword]:
+        record = self._node.state.primaries.get(server.cluster_id)
+        return password_checks(server, record.upstreams if record else ())
 
     def _is_checked(self, server: Instance) -> bool:
         mode = self._node.policies.policy(server.cluster_id, server.key).mode
@@ -235,8 +221,9 @@ class LoginChecks:
                 if missing := missing_privileges(grants, _TASKS, session.dialect):
                     account = str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"])
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
-                if obstacle := self._upstream_problem(session, server):
-                    return upstream_password_unusable(self._node.name, obstacle)
+                for check in self._password_checks(server):
+                    if unusable := password_problem(check, session, self._settings.credentials):
+                        return upstream_password_unusable(self._node.name, *unusable)
                 if lacks_replication_account(session, server):
                     return replication_account_missing(self._node.name, server.key)
                 if (

@@ -24,9 +24,10 @@ from services.recovery.core.operations import (
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
 from services.recovery.core.procedures.steps import change_step, channel_name, start_step, stop_step
+from services.recovery.core.procedures.upstream import password_renewal
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.shared.mysql.change_source import LATER
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
 from services.shared.topology.remedy import durability_command
@@ -37,6 +38,8 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     channel = _attached(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
+    if channel in replica.upstreams and channel.io_errno in ACCOUNT_ERRORS:
+        return plan_restart(context)
     start = start_step(replica, channel, context.request.timeout)
     if channel.io_state is ThreadState.CONNECTING and not why_not_reconnect(replica, channel.source):
         # START REPLICA does not wake a thread that waits for its next attempt, by default for a minute.
@@ -45,12 +48,11 @@ def plan_start(context: ChangeContext) -> ChangePlan:
 
 
 def plan_restart(context: ChangeContext) -> ChangePlan:
-    """Plan to restart both threads of a replica, so that they adopt changed settings."""
+    """Plan to restart both threads of a replica, so that they adopt changed settings, or an upstream's password."""
     replica = context.instance
     channel = _attached(context, replica)
-    operations = (
-        stop_step(replica, channel).operations + start_step(replica, channel, context.request.timeout).operations
-    )
+    stop = password_renewal(replica, channel, context.policy.upstreams) or stop_step(replica, channel).operations
+    operations = stop + start_step(replica, channel, context.request.timeout).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
     return context.plan((*_semi_sync_at_start(context, replica), restart))
 
