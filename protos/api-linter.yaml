@@ -54,6 +54,10 @@
 - included_paths: ["**/audit.proto"]
   disabled_rules: [core::0140::reserved-words]
 
+# The precondition of an update is the index of the whole configuration, so it is no `etag` of one member.
+- included_paths: ["**/consensus.proto"]
+  disabled_rules: [core::0134::request-unknown-fields]
+
 # Blockers are one consistent answer, with at most one entry per instance.
 - included_paths: ["**/recovery.proto"]
   disabled_rules:

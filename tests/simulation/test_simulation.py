@@ -122,6 +122,8 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         pytest.param(1029027, Violation.SECOND_PROMOTION, id="a promoted replica restarts before it is read"),
         pytest.param(1028008, Violation.USELESS_REMEDY, id="a failed failover leaves half a fence"),
         pytest.param(1024004, Violation.USELESS_REMEDY, id="the source of an import is rebuilt"),
+        pytest.param(1135025, Violation.USELESS_REMEDY, id="the primary of a standby waits for its own replica"),
+        pytest.param(1137000, Violation.USELESS_REMEDY, id="the target of a change of region dies in its promotion"),
         pytest.param(1102060, Violation.FALSE_NO_LOSS, id="a left-over channel opens the gate of a replaced primary"),
         pytest.param(3112, Violation.SILENT_LOSS, id="a power cut undoes a failover, which looks like a promotion"),
         pytest.param(4502, Violation.FALSE_HEALTHY, id="a rebuilt MariaDB server lacks what a delayed replica needs"),

@@ -77,6 +77,8 @@ def call_of(line: str) -> Call | None:
         case ["acknowledge", target, "--reason", reason]:
             which: dict[str, Any] = {"instance" if ":" in target else "recovery_id": target}
             return RECOVERY, policy_pb2.AcknowledgeRequest(reason=reason, **which)
+        case ["semi-sync", instance, "--source", "off"]:
+            return TOPOLOGY, topology_pb2.SetSemiSyncRequest(instance=instance, source_side=False)
         case ["read-only", instance, value]:
             return TOPOLOGY, topology_pb2.SetReadOnlyRequest(instance=instance, read_only=value == "on")
         case ["relocate", instance, "--below", source]:

@@ -119,10 +119,8 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
     if first.sources:
-        return (
-            "every server of the cluster is a replica",
-            f"`primacy topology {view.name}` shows them; `primacy failover {view.name}` promotes one",
-        )
+        promote = f"`primacy failover {view.name}` promotes one"
+        return "every server of the cluster is a replica", f"{_SEE_BLOCKERS}; or {promote}"
     if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
         return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
     if any(_may_have_more(server, first) for server in view.in_order()) and view.cluster.epoch:
@@ -450,7 +448,6 @@ def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -
 
 def lagging(view: ClusterView) -> Iterator[Seen]:
     """Report replicas that are behind by their own account, or by their positions although their threads run."""
-    remedy = "check SHOW PROCESSLIST there for a long transaction or a lock; or raise replica_parallel_workers"
     reported = set()
     for replica, channel in view.following:
         lag = lag_of(channel)
@@ -458,7 +455,7 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
             continue
         delay = f"; {_span(channel.sql_delay)} of this is its configured delay" if channel.sql_delay else ""
         reported.add(replica.key)
-        yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", remedy)
+        yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", _remedy_for_lag(replica, view))
     for key, progress in view.context.progress.items():
         if key in reported or key not in view.instances or (view.sources[key] and not view.instances[key].replicating):
             continue
@@ -467,7 +464,15 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
             if link.received.in_time is False:
                 yield Seen(key, f"it does not receive {late}", f"check its disk, and the network to {source}")
             elif link.applied.in_time is False:
-                yield Seen(key, f"it does not apply {late}", remedy)
+                yield Seen(key, f"it does not apply {late}", _remedy_for_lag(view.instances[key], view))
+
+
+def _remedy_for_lag(replica: Instance, view: ClusterView) -> str:
+    remedy = "check SHOW PROCESSLIST there for a long transaction or a lock; or raise replica_parallel_workers"
+    # An option file that suits every role enables this wait on replicas too. A durability disables it by itself.
+    if replica.read_only and replica.semi_sync.source_enabled and view.context.durability is None:
+        remedy += f"; if its applier waits for acknowledgements: `primacy semi-sync {replica.key} --source off`"
+    return remedy
 
 
 def _span(span: timedelta) -> str:

@@ -198,6 +198,8 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
     else:
         yield from _restart(members, primary)
         yield from _findings(members)
+        if members.is_demoted_without_successor(primary):
+            yield members.wait(Row.READ_ONLY, primary.key, *remedies.of_demotion(primary))
     if primary.leads and not claimed:
         yield from upstream_calls(members, primary)
         yield from _returns(members, primary)

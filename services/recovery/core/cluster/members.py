@@ -51,6 +51,7 @@ _CODES_OF_WAITS: Final = {
     Row.TWO_WRITERS: "SeveralPrimaries",
     Row.FAILED: _CODES[RecoveryKind.DEAD_PRIMARY],
     Row.LOST_DATA: _CODES[RecoveryKind.RESTARTED_PRIMARY],
+    Row.READ_ONLY: "NoWriteableMasterStructureWarning",
     Row.REBUILD: _CODES[RecoveryKind.REBUILD],
 }
 
@@ -356,6 +357,13 @@ class Members:
             server.key in sources and self.was_primary(server) and not self.is_declared_partner(server)
             for server in self._servers.values()
         )
+
+    def is_demoted_without_successor(self, primary: Server) -> bool:
+        """Return whether the primary is as a switchover leaves it that could neither promote nor roll back."""
+        if primary.reading is None or not primary.is_read_only or primary.has_restarted or self.state.open is not None:
+            return False
+        has_stopped_channel = {channel.io_state for channel in primary.reading.channels} == {ThreadState.OFF}
+        return has_stopped_channel and not any(server.takes_writes for server in self.responding())
 
     def has_just_started(self, server: Server) -> bool:
         start_time = server.reading.start_time if server.reading is not None else None

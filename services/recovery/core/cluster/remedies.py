@@ -104,6 +104,14 @@ def of_silent_holders(primary: Server, holders: Sequence[Server]) -> tuple[str, 
     )
 
 
+def of_demotion(primary: Server) -> tuple[str, str]:
+    return (
+        f"{primary.key} is read-only and has a stopped channel, but no server has replaced it",
+        f"`primacy replication reset {primary.key}` removes that channel, and"
+        f" `primacy read-only {primary.key} off` opens it",
+    )
+
+
 def of_rebuild(server: Server) -> tuple[str, str]:
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", f"`primacy rebuild {server.key}` copies it again"
