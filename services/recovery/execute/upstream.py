@@ -45,7 +45,7 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
         remaining, password = operations[index:], None
         match operation:
             case ExpectPassword():
-                expect_password(work, operation, remaining)
+                expect_password(work, operation)
                 continue
             case StopReplica() | ResetReplica() if operation.channel not in removable:
                 continue
@@ -96,9 +96,10 @@ def password_problem(check: ExpectPassword, session: Session, credentials: Crede
     return None
 
 
-def expect_password(work: AnyWork, check: ExpectPassword, remaining: Operations = ()) -> None:
+def expect_password(work: AnyWork, check: ExpectPassword) -> None:
+    """Raise `StepFailed` without remaining statements: sent by hand, those would end the import."""
     if problem := password_problem(check, work.session, work.credentials):
-        raise StepFailed(f"on the leader, {problem.evidence}; {problem.remedy}", remaining)
+        raise StepFailed(f"on the leader, {problem.evidence}; {problem.remedy}")
 
 
 def upstream_password(work: AnyWork, name: str, remaining: Operations = ()) -> str:

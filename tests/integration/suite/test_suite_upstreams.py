@@ -109,7 +109,9 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
         await operator.run("upstream accept shop")
         await await_status("upstream-password")
         for command in ("switchover shop --to {a}", "replication restart {p}"):
-            assert file.name in await operator.run(command, code=1)
+            refusal = await operator.run(command, code=1)
+            assert file.name in refusal
+            assert "RESET" not in refusal
             assert await _is_importing(fleet["p"])
 
         (user,) = await source.query(f"SELECT Host AS host FROM mysql.user WHERE User = '{account.user}'")
