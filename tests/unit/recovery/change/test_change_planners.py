@@ -67,7 +67,7 @@ STATEMENTS = [
     pytest.param(
         planned(K.START_REPLICATION, mariadb_replica("a", executed=90, io_state=ThreadState.CONNECTING, sql_state=OFF)),
         ["START ALL SLAVES"],
-        id="start one whose relay log a new connection would delete",
+        id="start one that would lose its relay log with a new connection",
     ),
     pytest.param(
         planned(K.START_REPLICATION, stopped(semi_sync=SemiSync(True, replica_enabled=False, priority=1))),
