@@ -11,6 +11,7 @@ import typer
 from google.protobuf import duration_pb2
 
 from services.ctl.failure import CtlError, Exit
+from services.shared.runtime.system import new_uuid
 from services.shared.runtime.values import parse_duration
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.requests import SERVER_FIELDS
@@ -85,7 +86,7 @@ def parse_optional_span(text: str) -> duration_pb2.Duration | None:
 
 def parse_request_id(text: str) -> str:
     """Return the given request id, or a new one if it is empty; raise `CtlError` if it is not a UUID."""
-    return parse_uuid(text, "--request-id") if text else str(uuid.uuid4())
+    return parse_uuid(text, "--request-id") if text else str(new_uuid())
 
 
 def parse_uuid(text: str, name: str) -> str:

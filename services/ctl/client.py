@@ -12,7 +12,6 @@ import itertools
 import os
 import socket
 import sys
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -44,6 +43,7 @@ from primacy.recovery.v1 import (
 from services.ctl.failure import CtlError, Exit, describe
 from services.ctl.nodes import union
 from services.ctl.output import ListT, PageT, all_pages
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.nodes import NodeAddress, Service
@@ -277,13 +277,13 @@ class Suite:
 
         A node that is cut off or has lost its store responds like any other, with an old or empty state.
         """
-        deadline = time.monotonic() + min(self.timeout_s, _ELECTION_S)
-        while time.monotonic() >= self._current_until:
+        deadline = monotonic_s() + min(self.timeout_s, _ELECTION_S)
+        while monotonic_s() >= self._current_until:
             statuses = await self._statuses(self.nodes)
             others = {node for status in statuses.values() for node in members(status)} - set(self.nodes)
             self._current = _current_nodes(statuses) or _current_nodes(await self._statuses(sorted(others)))
-            if self._current or not statuses or time.monotonic() >= deadline:
-                self._current_until = time.monotonic() + _RECHECK_S
+            if self._current or not statuses or monotonic_s() >= deadline:
+                self._current_until = monotonic_s() + _RECHECK_S
             else:
                 await asyncio.sleep(_ELECTION_PAUSE_S)
         return self._current
@@ -291,13 +291,13 @@ class Suite:
     async def _statuses(self, nodes: Sequence[NodeAddress]) -> dict[NodeAddress, consensus_pb2.GetStatusResponse]:
         """Return the status of the nodes that respond, in their order."""
         calls = [asyncio.create_task(self._answer(GET_STATUS, node)) for node in nodes]
-        pending, deadline = set(calls), time.monotonic() + _STATUS_S
+        pending, deadline = set(calls), monotonic_s() + _STATUS_S
         try:
-            while pending and (left_s := deadline - time.monotonic()) > 0:
+            while pending and (left_s := deadline - monotonic_s()) > 0:
                 done, pending = await asyncio.wait(pending, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
                 statuses = filter(None, (call.result().value for call in done))
                 if any(_follows_majority(status) and status.quorum_need > 1 for status in statuses):
-                    deadline = min(deadline, time.monotonic() + _STRAGGLERS_S)
+                    deadline = min(deadline, monotonic_s() + _STRAGGLERS_S)
         finally:
             for call in pending:
                 call.cancel()
@@ -408,11 +408,11 @@ class Suite:
 
     async def _is_left_behind(self, node: NodeAddress) -> bool:
         """Return whether a node has lost contact with the majority, and another one has not."""
-        if time.monotonic() < self._current_until:
+        if monotonic_s() < self._current_until:
             return bool(self._current) and node not in self._current
         if node in self._current and _current_nodes(await self._statuses((node,))):
             # Waiting for the other nodes would delay the stream.
-            self._current, self._current_until = (node,), time.monotonic() + _RECHECK_S
+            self._current, self._current_until = (node,), monotonic_s() + _RECHECK_S
             return False
         return node not in (await self.current() or (node,))
 

@@ -9,9 +9,10 @@ import getpass
 import inspect
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Annotated, Any, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_args
 
 import typer
 from google.protobuf.message import Message
@@ -23,6 +24,10 @@ from services.ctl.nodes import DEFAULT_NODES, parse_nodes
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.render import Renderer
 from services.ctl.text import Line, wrapped
+from services.shared.runtime.nodes import NodeAddress
+
+if TYPE_CHECKING:
+    from services.ctl.settings import CtlSettings
 
 NodesOption = Annotated[
     str,
@@ -40,6 +45,28 @@ TimeoutOption = Annotated[
 ]
 
 DEFAULT_TIMEOUT = "5s"
+
+
+def _user_at_host() -> str:
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):
+        user = "unknown"
+    return f"{user}@{socket.gethostname()}"
+
+
+@dataclass(frozen=True, slots=True)
+class Shell:
+    """What a command gets from the process that runs it: a client, an event loop, and the name of the user."""
+
+    open_suite: Callable[[Sequence[NodeAddress], float, CtlSettings | None], Suite] = Suite
+    run: Callable[[Coroutine[Any, Any, Exit | None]], Exit | None] = asyncio.run
+    user: Callable[[], str] = _user_at_host
+
+
+_REAL: Final = Shell()
+SHELL: Final = ContextVar("shell", default=_REAL)
+"""Only a simulation sets it."""
 
 
 class OptionGroup:
@@ -69,7 +96,7 @@ class CommandSession(OptionGroup):
         settings = load_ctl_settings()
         if settings is not None and nodes == DEFAULT_NODES:
             asked = (settings.local_address,)
-        return cls(Suite(asked, parse_seconds(timeout), settings), output, Renderer())
+        return cls(SHELL.get().open_suite(asked, parse_seconds(timeout), settings), output, Renderer())
 
     def show(self, lines: Callable[[], Iterable[Line]], value: Message | Mapping[str, Any]) -> None:
         """Print the lines, or the value as one line of JSON."""
@@ -177,7 +204,7 @@ def _complete(suite: Suite, work: Coroutine[Any, Any, Exit | None]) -> None:
             return await work or (Exit.UNAVAILABLE if suite.may_be_outdated else None)
 
     try:
-        code = asyncio.run(connected())
+        code = SHELL.get().run(connected())
     except KeyboardInterrupt:
         code = Exit.INTERRUPTED
     if code:
@@ -196,8 +223,4 @@ def continues(message: str) -> Iterator[None]:
 
 def requester() -> str:
     """Return `user@host`."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):
-        user = "unknown"
-    return f"{user}@{socket.gethostname()}"
+    return SHELL.get().user()

@@ -6,8 +6,6 @@ import asyncio
 import hashlib
 import shlex
 import sys
-import time
-import uuid
 from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
@@ -30,6 +28,8 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import dim, good, line, strong
+from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.system import new_uuid
 from services.shared.runtime.values import read_secret
 
 _LONGEST_CALL_S: Final = 10
@@ -65,7 +65,7 @@ class _Work:
 
     async def until_idle(self, request: Any) -> Any:
         """Return the first response that waits for nothing, or raise `CtlError`."""
-        deadline_s, waits_for, wait_s = time.monotonic() + self._limit_s, "", 1
+        deadline_s, waits_for, wait_s = monotonic_s() + self._limit_s, "", 1
         while True:
             if hasattr(request, "wait"):
                 request.wait.seconds = min(wait_s, max(1, int(self._session.suite.timeout_s / 3)))
@@ -80,18 +80,18 @@ class _Work:
             if response.progress.waits_for != waits_for:
                 self._session.show_progress(line(dim(f"  waiting: {response.progress.waits_for}")))
             waits_for, wait_s = response.progress.waits_for, 1 if new else min(2 * wait_s, _LONGEST_CALL_S)
-            if time.monotonic() > deadline_s:
+            if monotonic_s() > deadline_s:
                 raise CtlError(f"not done after {self._limit}: {waits_for}; {_REPEAT}", Exit.REFUSED)
 
     async def _call(self, request: Any) -> Any:
-        method, deadline_s = request.DESCRIPTOR.name.removesuffix("Request"), time.monotonic() + _OUTAGE_S
+        method, deadline_s = request.DESCRIPTOR.name.removesuffix("Request"), monotonic_s() + _OUTAGE_S
         while True:
             try:
                 response = await self._session.suite.leader(
                     PLANNED_WORK.call(lambda stub: getattr(stub, method), request)
                 )
             except CtlError as error:
-                if error.exit_code is not Exit.UNAVAILABLE or not self._has_begun or time.monotonic() > deadline_s:
+                if error.exit_code is not Exit.UNAVAILABLE or not self._has_begun or monotonic_s() > deadline_s:
                     raise
                 await asyncio.sleep(1)
             else:
@@ -203,7 +203,7 @@ async def roll(
         raise CtlError("name a command after `--`; for other tools, use `primacy drain` and `undrain`", Exit.USAGE)
     request = pb.RollRequest(
         cluster=cluster,
-        client_id=str(uuid.uuid4()),
+        client_id=str(new_uuid()),
         begin=True,
         task=hashlib.sha256(repr((words, site)).encode()).hexdigest()[:16],  # A command may contain a password.
         resume=resume,

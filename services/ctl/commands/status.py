@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import time
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -36,7 +35,7 @@ from services.ctl.views.status import (
     unlisted_nodes_lines,
     verdict_of,
 )
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.values import parse_host_port
 
@@ -113,9 +112,9 @@ async def wait(session: CommandSession, wait_timeout: WaitTimeoutOption = "2m") 
     Run it before and after you stop a node. Unlike `primacy status`, it ignores the clusters, and accepts nodes of
     different releases. Exit code 4 if the time runs out.
     """
-    deadline, reported = time.monotonic() + parse_seconds(wait_timeout), ""
+    deadline, reported = monotonic_s() + parse_seconds(wait_timeout), ""
     while problem := await _problem_of_nodes(session.suite):
-        if time.monotonic() >= deadline:
+        if monotonic_s() >= deadline:
             raise CtlError(f"after {wait_timeout}, {problem}; see `primacy status --full`", Exit.UNAVAILABLE)
         if problem != reported:
             session.show_progress(line(f"waiting: {problem}"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -17,6 +16,7 @@ from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong
 from services.ctl.views.plan import full_plan_hint, steps_by_purpose, warning_lines
 from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.registry.policy import Durability, value_text, values_of
+from services.shared.runtime.clock import monotonic_s
 
 _STRICT: Final = "without one, no commit completes; a failover that could lose an acknowledged write is refused"
 _PRICES: Final = {
@@ -59,13 +59,13 @@ def _statement_lines(step: recovery_pb2.Step) -> list[Line]:
 
 async def await_durability(session: CommandSession, policy: registry_pb2.Policy) -> None:
     """Return when the servers have their settings, and a strict durability is confirmed; or raise `CtlError`."""
-    deadline_s = time.monotonic() + _LONGEST_S
+    deadline_s = monotonic_s() + _LONGEST_S
     latest = await _latest_recovery(session, policy)
     earlier_id = latest.recovery_id if latest.HasField("end_time") else ""  # Its cause may have been removed since.
     while problem := await _why_pending(session, policy, latest):
         if latest.recovery_id != earlier_id and (refusal := _why_no_plugins(latest)):
             raise CtlError(f"the policy is stored, but not in force: {refusal}; then repeat this command", Exit.REFUSED)
-        if time.monotonic() > deadline_s:
+        if monotonic_s() > deadline_s:
             raise CtlError(
                 f"the policy is stored, but not in force yet: {problem}; `primacy recoveries` shows the attempts",
                 Exit.REFUSED,
