@@ -1,15 +1,21 @@
 """Planned work, as applications see it: `python -m benchmarks.planned`.
 
 Each client has a pool of 16 connections, and runs about 60 transactions a second. `python` uses primacy's client;
-`haproxy` connects through HAProxy, and validates each connection at its checkout. `FLAVOR=mysql|mariadb` selects one
-flavour, `MODE` one case, and `NODES` the size of the group. A case is a function in `CASES` that does the work;
-`add` runs only on MySQL, because a copy to MariaDB is the work of an operator's hook.
+`haproxy` connects through HAProxy 2.6, and validates each connection at its checkout. `FLAVOR=mysql|mariadb` selects
+one flavour, `MODE` one case, and `NODES` the size of the group. A case is a function in `CASES` that does the work;
+`add` runs only on MySQL, because a copy to MariaDB is the work of an operator's hook, and so does `upgrade`, from 8.0
+to 8.4. `crowd` has a third client: 800 connections that HAProxy holds during the drain.
+
+`DURABILITY=strict` sets that policy. `BUSY=1` runs 8 endless loops per core during the work, and selects the cases
+`switchover` and `crowd` unless `MODE` names another.
 
 | metric | meaning |
 |---|---|
 | `application_errors` | transactions that failed |
+| `read_only_errors` | those that a read-only server refused, with error 1290 |
 | `unknown_outcomes` | those whose commit was sent, but not answered |
 | `longest_stall_ms` | longest time between two commits |
+| `slowest_call_ms` | longest transaction, from its checkout to its end; for the crowd, the wait for a greeting |
 | `lost_acknowledged_writes` | rows that are missing on the primary afterwards |
 """
 
@@ -28,23 +34,37 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
+import grpc
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from benchmarks.report import percentile, progress, report, table
 from services.agent.settings import FILE_VARIABLE
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Durability, Mode
 from services.shared.runtime.nodes import Service
 from tests.support.agent import agent_of
 from tests.support.behind_haproxy import haproxy_of
+from tests.support.busy import busy_machine
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.lab.haproxy import OLDEST, Crowd
 from tests.support.pooled_application import PooledApplication, through_proxy, with_client
 from tests.support.suite import Suite
 from tests.support.supervised import supervised
 
 BENCH: Final = "planned"
-METRICS: Final = ("application_errors", "unknown_outcomes", "longest_stall_ms", "lost_acknowledged_writes")
+METRICS: Final = (
+    "application_errors",
+    "read_only_errors",
+    "unknown_outcomes",
+    "longest_stall_ms",
+    "slowest_call_ms",
+    "lost_acknowledged_writes",
+)
+Metrics = dict[str, dict[str, float]]
+"""By client and name."""
+_CROWD: Final = 800
+_OLD_SERIES, _NEW_SERIES = "8.0", "8.4"
 _COMMITS: Final = 40
 """Commits of each client before and after the work."""
 _PATIENCE_S: Final = 60
@@ -68,6 +88,12 @@ class Installation:
     cluster: str
     proxy_port: int
     directory: Path
+    durability: Durability | None = None
+
+    async def set_policy(self, **values: object) -> None:
+        """Replace the policy with that of the benchmark, and further values."""
+        durability = {"durability": self.durability} if self.durability else {}
+        await self.suite.set_policy(mode=Mode.ACT, block_period=timedelta(seconds=1), **durability, **values)
 
     async def run(self, verb: str, *arguments: str) -> None:
         """Run a command of `primacy`, which must succeed."""
@@ -100,7 +126,11 @@ async def switch_over(installation: Installation) -> None:
         owner="benchmark",
         reason="benchmark",
     )
-    recovery_id = (await leader.recovery.StartSwitchover(request, timeout=30)).recovery.recovery_id
+
+    async def started() -> str:  # On a busy machine, the lease may be renewed late.
+        return (await leader.recovery.StartSwitchover(request, timeout=30)).recovery.recovery_id
+
+    recovery_id = await eventually(started, within=_PATIENCE_S, retry_on=grpc.aio.AioRpcError)
 
     async def ended() -> list[recovery_pb2.Recovery]:
         recoveries = await leader.recoveries()
@@ -112,12 +142,45 @@ async def switch_over(installation: Installation) -> None:
     progress(f"recorded stall: {recovery.stall.ToMilliseconds()} ms; {block.outcome}")
 
 
+async def switch_over_with_crowd(installation: Installation) -> Metrics:
+    """Switch over, and keep the drain going with an open transaction until a crowd has connected to HAProxy."""
+    primary, leader = await installation.primary(), await installation.suite.leader()
+    await installation.set_policy(client_drain_timeout=timedelta(seconds=5))
+
+    async def is_draining() -> bool:
+        return any(entry.HasField("drain") for entry in (await leader.primaries()).values())
+
+    async with asyncio.TaskGroup() as tasks:
+        with primary.connect(account=installation.fleet.credentials.app) as connection, connection.cursor() as cursor:
+            connection.begin()
+            cursor.execute("SELECT id FROM app.writes LIMIT 1")
+            tasks.create_task(switch_over(installation))
+            await eventually(is_draining, within=_PATIENCE_S)
+            crowd = await asyncio.to_thread(Crowd, installation.proxy_port, _CROWD)
+        waits_ms = await asyncio.to_thread(crowd.waits_ms, _PATIENCE_S)
+    await installation.set_policy()
+    progress(f"crowd: {sum(wait_ms > 15_000 for wait_ms in waits_ms)} of {_CROWD} waited for more than 15 s")
+    return {"crowd": {"application_errors": _CROWD - len(waits_ms), "slowest_call_ms": max(waits_ms, default=0)}}
+
+
 async def patch(installation: Installation) -> None:
-    """Restart all servers with `primacy roll`. Its command calls back, because this process owns them."""
+    """Restart all servers with `primacy roll`."""
+    await _roll(installation, LabInstance.restart)
+
+
+async def upgrade(installation: Installation) -> None:
+    """Upgrade all servers with `primacy roll`."""
+    await _roll(installation, lambda server: server.upgrade(_NEW_SERIES))
+    for server in installation.fleet:
+        assert (await server.variable("version")).startswith(_NEW_SERIES), server
+
+
+async def _roll(installation: Installation, work: Callable[[LabInstance], Awaitable[None]]) -> None:
+    """Run `primacy roll`. Its command calls back, because this process owns the servers."""
     servers, socket = {server.port: server for server in installation.fleet}, str(installation.directory / "restart")
 
     async def restart_one(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await servers[int(await reader.readline())].restart()
+        await work(servers[int(await reader.readline())])
         writer.close()
 
     async with await asyncio.start_unix_server(restart_one, socket):
@@ -160,43 +223,69 @@ async def add(installation: Installation) -> None:
     blank.kill()
 
 
-CASES: Final[dict[str, Callable[[Installation], Awaitable[None]]]] = {
+Case = Callable[[Installation], Awaitable[Metrics | None]]
+"""Does the work, and returns the metrics of clients of its own, if it has any."""
+CASES: Final[dict[str, Case]] = {
     "switchover": switch_over,
+    "crowd": switch_over_with_crowd,
     "patch": patch,
     "restart-with-agent": restart_with_agent,
     "restart": restart,
     "add": add,
+    "upgrade": upgrade,
 }
+_ONLY_MYSQL: Final = ("add", "upgrade")
 
 
 async def main() -> int:
     """Run the benchmark as the environment asks; return 1 if an acknowledged write was lost."""
+    is_busy, mode = os.environ.get("BUSY") == "1", os.environ.get("MODE")
+    cases = [mode] if mode else ["switchover", "crowd"] if is_busy else list(CASES)
     rows, lost = [["flavour", "case", "client", *(f"{metric} (max)" for metric in METRICS)]], 0.0
     for flavor in [Flavor(os.environ["FLAVOR"])] if os.environ.get("FLAVOR") else Flavor:
-        async with installed(flavor, int(os.environ.get("NODES", "3"))) as installation:
-            for case in [os.environ["MODE"]] if os.environ.get("MODE") else CASES:
-                if CASES[case] is add and flavor is Flavor.MARIADB:
-                    continue
-                figures: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-                for _ in range(int(os.environ.get("RUNS", "10"))):
-                    for client, metrics in (await measure(installation, CASES[case])).items():
-                        for metric, value in metrics.items():
-                            figures[client][metric].append(value)
-                for client, series in figures.items():
-                    for metric, values in series.items():
-                        report(BENCH, "cases", metric, values, case=case, client=client, flavor=flavor.value)
-                    cells = (f"{percentile(values, 0.5):.0f} ({max(values):.0f})" for values in series.values())
-                    rows.append([flavor.value, case, client, *cells])
-                    lost += sum(series["lost_acknowledged_writes"])
+        figures: dict[tuple[str, str], dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+        async for case, metrics_by_client in _runs(flavor, cases, is_busy=is_busy):
+            for client, metrics in metrics_by_client.items():
+                for metric, value in metrics.items():
+                    figures[case, client][metric].append(value)
+        for (case, client), series in figures.items():
+            for metric, values in series.items():
+                report(BENCH, "cases", metric, values, case=case, client=client, flavor=flavor.value, busy=is_busy)
+            columns = (series[metric] for metric in METRICS)
+            cells = (f"{percentile(values, 0.5):.0f} ({max(values):.0f})" if values else "" for values in columns)
+            rows.append([flavor.value, case, client, *cells])
+            lost += sum(series["lost_acknowledged_writes"])
     table(*rows)
     return int(bool(lost))
 
 
+async def _runs(flavor: Flavor, cases: list[str], *, is_busy: bool) -> AsyncIterator[tuple[str, Metrics]]:
+    """Yield the case and the metrics of each run. An upgrade cannot be repeated, so each has its own servers."""
+    run_count, node_count = int(os.environ.get("RUNS", "10")), int(os.environ.get("NODES", "3"))
+    durability = Durability(os.environ["DURABILITY"]) if os.environ.get("DURABILITY") else None
+    runs = [case for case in cases for _ in range(run_count) if flavor is Flavor.MYSQL or case not in _ONLY_MYSQL]
+    repeatable = [case for case in runs if case != "upgrade"]
+    installations = [("", repeatable), *((_OLD_SERIES, [case]) for case in runs if case == "upgrade")]
+    for version, its_runs in installations:
+        if its_runs:
+            async with installed(flavor, node_count, version, durability) as installation:
+                for case in its_runs:
+                    yield case, await measure(installation, CASES[case], is_busy=is_busy)
+
+
 @contextlib.asynccontextmanager
-async def installed(flavor: Flavor, node_count: int) -> AsyncIterator[Installation]:
+async def installed(
+    flavor: Flavor, node_count: int, version: str = "", durability: Durability | None = None
+) -> AsyncIterator[Installation]:
     with tempfile.TemporaryDirectory(prefix="primacy-planned-") as directory:
         async with Lab() as lab:
-            fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+            fleet = await lab.deploy(
+                "p -> r1 r2",
+                flavor=flavor,
+                version=version,
+                semi_sync=durability is not None,
+                options=("--max-connections=2000",),
+            )
             account = fleet.credentials.replication
             settings = {
                 "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
@@ -204,15 +293,14 @@ async def installed(flavor: Flavor, node_count: int) -> AsyncIterator[Installati
             }
             async with Suite(fleet, Path(directory), nodes=node_count, settings=settings) as suite:
                 await suite.settled(fleet)
-                await suite.set_policy(mode=Mode.ACT, block_period=timedelta(seconds=1))
-                async with haproxy_of(suite, fleet) as (proxy, cluster, port):
+                async with haproxy_of(suite, fleet, OLDEST) as (proxy, cluster, port):
                     await eventually(lambda: proxy.servers_up(f"{cluster}_primary"), within=30, retry_on=OSError)
-                    yield Installation(lab, fleet, suite, cluster, port, Path(directory))
+                    installation = Installation(lab, fleet, suite, cluster, port, Path(directory), durability)
+                    await installation.set_policy()
+                    yield installation
 
 
-async def measure(
-    installation: Installation, work: Callable[[Installation], Awaitable[None]]
-) -> dict[str, dict[str, float]]:
+async def measure(installation: Installation, work: Case, *, is_busy: bool = False) -> Metrics:
     """Return the metrics of each client for one run of a case."""
     fleet, suite = installation.fleet, installation.suite
     await installation.settled()
@@ -222,14 +310,22 @@ async def measure(
         through_proxy(fleet, installation.proxy_port) as haproxy,
     ):
         await _await_commits(python, haproxy)
-        await work(installation)
+        with busy_machine(_COMMAND_S) if is_busy else contextlib.nullcontext():
+            metrics = await work(installation) or {}
         await _await_commits(python, haproxy)
-    primary, metrics = await installation.primary(), {}
+    primary = await installation.primary()
     for client, application in {"python": python, "haproxy": haproxy}.items():
         for error in sorted(set(application.errors)):
             progress(f"{client}: {error}")
         lost = await application.lost_rows(primary)
-        values = len(application.errors), application.unknown_count, application.longest_stall_ms, len(lost)
+        values = (
+            len(application.errors),
+            application.read_only_count,
+            application.unknown_count,
+            application.longest_stall_ms,
+            application.slowest_call_ms,
+            len(lost),
+        )
         metrics[client] = dict(zip(METRICS, values, strict=True))
     return metrics
 

@@ -38,8 +38,9 @@ _FULL: Final[tuple[_Benchmark, ...]] = (
     ("agent", "failover", {"PROFILE": "large", "AGENT": "1"}),
     *(("paths", "failover", {"MODE": mode}) for mode in ("client", "haproxy", "forwarder", "leader")),
     ("planned", "planned", {}),
+    ("planned", "planned", {"BUSY": "1"}),
 )
-_SELECTING: Final = ("MODE", "PROFILE", "FLAVOR", "AGENT", "DURABILITY", "RTT_MS", "INSTANCES", "BEFORE")
+_SELECTING: Final = ("MODE", "PROFILE", "FLAVOR", "AGENT", "DURABILITY", "RTT_MS", "INSTANCES", "BEFORE", "BUSY")
 """Variables of the caller that would select something other than the page states."""
 
 

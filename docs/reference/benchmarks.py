@@ -208,23 +208,21 @@ def _planned(lines: Sequence[Line]) -> Iterable[str]:
     yield (
         "`make bench NAME=planned` takes two applications through [planned work](../how-to/planned-work.md), one with"
         " the Python client and one behind HAProxy. Each has 16 pooled connections, and commits 60 transactions a"
-        " second. The longest stall includes their ordinary pauses of up to 100 ms."
+        " second. The longest stall includes their ordinary pauses of up to 100 ms. With `BUSY=1`, 8 endless loops"
+        " per core run beside them. `MODE=upgrade` upgrades MySQL 8.0 to 8.4, and in `MODE=crowd` HAProxy holds 800"
+        " further connections."
     )
-    if stalls := _where(lines, metric="longest_stall_ms"):
-        errors, names = _where(lines, metric="application_errors"), ("flavor", "case", "client")
-        yield _table(
-            ("server", "case", "client", "longest stall, ms", "failed transactions"),
-            (
-                (
-                    _FLAVORS[stall["flavor"]],
-                    f"`{stall['case']}`",
-                    stall["client"],
-                    _spread(stall),
-                    _spread(*_where(errors, **{name: stall[name] for name in names})),
-                )
-                for stall in stalls
-            ),
-        )
+
+    def row(call: Line) -> tuple[str, ...]:
+        same = _where(lines, **{name: call[name] for name in ("flavor", "case", "client", "busy")})
+        metrics = ("longest_stall_ms", "slowest_call_ms", "application_errors", "read_only_errors")
+        cells = ("".join(map(_spread, _where(same, metric=metric))) for metric in metrics)
+        case = f"`{call['case']}`" + (", busy" if call["busy"] else "")
+        return _FLAVORS[call["flavor"]], case, call["client"], *cells
+
+    if calls := _where(lines, metric="slowest_call_ms"):
+        titles = ("server", "case", "client", "longest stall, ms", "slowest call, ms", "failed", "with error 1290")
+        yield _table(titles, map(row, calls))
 
 
 def _idle(lines: Sequence[Line]) -> Iterable[str]:

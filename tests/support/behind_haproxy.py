@@ -14,7 +14,8 @@ from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.shared.runtime.nodes import Service
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet
-from tests.support.lab.haproxy import HaProxy, RoutedWriter
+from tests.support.lab.haproxy import SOURCE, HaProxy, RoutedWriter
+from tests.support.lab.packages import PackageSource
 from tests.support.lab.ports import ports_in_a_row
 from tests.support.suite import Suite
 
@@ -41,7 +42,9 @@ class Routed:
 
 
 @asynccontextmanager
-async def haproxy_of(suite: Suite, fleet: Fleet) -> AsyncIterator[tuple[HaProxy, str, int]]:
+async def haproxy_of(
+    suite: Suite, fleet: Fleet, source: PackageSource = SOURCE
+) -> AsyncIterator[tuple[HaProxy, str, int]]:
     """Start HAProxy; yield it, the name of the cluster, and the port for writes."""
     request = discovery_pb2.GetTopologyRequest(cluster=fleet.primary.endpoint)
     snapshot = (await suite.running[0].discovery.GetTopology(request, timeout=30)).snapshot
@@ -51,7 +54,7 @@ async def haproxy_of(suite: Suite, fleet: Fleet) -> AsyncIterator[tuple[HaProxy,
     cluster = RoutedCluster(name, tuple((each.host, each.port) for each in fleet))
     text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:
-        async with HaProxy(text, Path(directory)) as proxy:
+        async with HaProxy(text, Path(directory), source) as proxy:
             yield proxy, name, port
 
 

@@ -22,6 +22,7 @@ _THREADS: Final = 8
 _PAUSE_S: Final = 0.13
 """Mean pause of a thread: about 60 transactions a second in all."""
 _LOST_CONNECTION: Final = 2013
+_READ_ONLY: Final = 1290
 _INSERT: Final = text("INSERT INTO writes (id, writer) VALUES (:id, 'pooled')")
 _ROW_IDS: Final = itertools.count(2_000_000_000)
 
@@ -33,12 +34,17 @@ class PooledApplication:
         acknowledged: The monotonic time of each commit, by row.
         errors: The message of each failed transaction.
         unknown_count: Those whose commit was sent, but not answered.
+        read_only_count: Those that a read-only server refused (error 1290).
+        slowest_call_ms: The longest transaction, failed or not, from its checkout to its end.
     """
 
     def __init__(self, engine: Engine) -> None:
         self.acknowledged: dict[int, float] = {}
         self.errors: list[str] = []
         self.unknown_count = 0
+        self.read_only_count = 0
+        self.slowest_call_ms = 0.0
+        self._counting = threading.Lock()
         self._engine = engine
         self._ending = threading.Event()
         self._threads = [threading.Thread(target=self._run, args=(seed,), daemon=True) for seed in range(_THREADS)]
@@ -69,16 +75,21 @@ class PooledApplication:
     def _run(self, seed: int) -> None:
         chance = random.Random(seed)
         while not self._ending.wait(chance.uniform(0, 2 * _PAUSE_S)):
-            row, is_committing = next(_ROW_IDS), False
+            row, is_committing, began_s, number = next(_ROW_IDS), False, time.monotonic(), None
             try:
                 with self._engine.begin() as connection:
                     connection.execute(_INSERT, {"id": row})
                     is_committing = True
             except DBAPIError as error:
                 self.errors.append(str(error.orig))
-                self.unknown_count += is_committing and getattr(error.orig, "args", ())[:1] == (_LOST_CONNECTION,)
+                number = next(iter(getattr(error.orig, "args", ())), None)
             else:
                 self.acknowledged[row] = time.monotonic()
+            call_ms = 1000 * (time.monotonic() - began_s)
+            with self._counting:
+                self.unknown_count += is_committing and number == _LOST_CONNECTION
+                self.read_only_count += number == _READ_ONLY
+                self.slowest_call_ms = max(self.slowest_call_ms, call_ms)
 
 
 @contextlib.contextmanager

@@ -21,6 +21,7 @@ from services.shared.topology.server import Flavor
 from tests.support.browser import find_browser
 from tests.support.lab.distribution import FURTHER_VERSIONS, find_distribution
 from tests.support.lab.errors import LabError, MissingPrerequisite
+from tests.support.lab.haproxy import OLDEST as OLDEST_HAPROXY
 from tests.support.lab.haproxy import SOURCE as HAPROXY
 from tests.support.lab.lab import Lab
 from tests.support.lab.stores import BIND, KINDS, PROMETHEUS, find_program
@@ -71,7 +72,7 @@ def _install_server(flavor: Flavor, version: str = "") -> None:
 
 
 def _install_stores() -> None:
-    sources = (*(kind.source for kind in KINDS), PROMETHEUS, HAPROXY, BIND)
+    sources = (*(kind.source for kind in KINDS), PROMETHEUS, HAPROXY, OLDEST_HAPROXY, BIND)
     _side_by_side(partial(find_browser, _say), *(partial(find_program, source, _say) for source in sources))
 
 

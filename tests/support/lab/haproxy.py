@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import csv
 import itertools
+import selectors
 import signal
 import socket
 import ssl
@@ -24,20 +25,23 @@ from tests.support.lab.process import ServerProcess
 from tests.support.lab.stores import find_program
 
 SOURCE: Final = PackageSource("HAProxy 3", "trixie", ("haproxy",), "3.")
+OLDEST: Final = PackageSource("HAProxy 2.6", "bookworm", ("haproxy",), "2.6.")
+"""That of Debian 12. Its Lua reads the clock at every yield, which later versions do not."""
 _STOP_S: Final = 10
 _PAUSE_S: Final = 0.002
 
 
-def haproxy_program() -> tuple[str, ...]:
+def haproxy_program(source: PackageSource = SOURCE) -> tuple[str, ...]:
     """Return the start of a command line that runs HAProxy, which is installed if necessary."""
-    return loaded(find_program(SOURCE), Path("usr/sbin/haproxy"))
+    return loaded(find_program(source), Path("usr/sbin/haproxy"))
 
 
 class HaProxy:
     """One HAProxy; an async context manager that kills it and removes its files in the end."""
 
-    def __init__(self, configuration: str, parent: Path) -> None:
+    def __init__(self, configuration: str, parent: Path, source: PackageSource = SOURCE) -> None:
         """Take its configuration; keep its files below a folder."""
+        self._source = source
         self._run = RunDirectory(parent)
         self._socket = self._run.path / "s"
         self._file = self._run.path / "haproxy.cfg"
@@ -56,7 +60,7 @@ class HaProxy:
         self._run.remove()
 
     def start(self, *options: str) -> None:
-        command = (*haproxy_program(), "-db", "-n", "200", "-f", str(self._file), *options)
+        command = (*haproxy_program(self._source), "-db", "-n", "2000", "-f", str(self._file), *options)
         self._processes.append(ServerProcess(command, directory=self._run.path))
 
     def reload(self) -> ServerProcess:
@@ -89,6 +93,30 @@ class HaProxy:
                     for row in rows
                     if row["# pxname"] == backend and row["svname"] != "BACKEND" and row["status"] == "no check"
                 ]
+
+
+class Crowd:
+    """Many connections that are opened at once, and each wait for the first byte of a server."""
+
+    def __init__(self, port: int, count: int) -> None:
+        self._connections = [(time.monotonic(), socket.create_connection(("127.0.0.1", port))) for _ in range(count)]
+
+    def waits_ms(self, within_s: float) -> list[float]:
+        """Block until all are answered, and close them; return the wait of each that received a byte in time."""
+        waits, deadline_s = [], time.monotonic() + within_s
+        with selectors.DefaultSelector() as selector:
+            for opened_s, connection in self._connections:
+                selector.register(connection, selectors.EVENT_READ, (opened_s, connection))
+            while selector.get_map() and (left_s := deadline_s - time.monotonic()) > 0:
+                for key, _ in selector.select(left_s):
+                    opened_s, connection = key.data
+                    selector.unregister(connection)
+                    with connection, contextlib.suppress(ConnectionError):
+                        if connection.recv(1):
+                            waits.append(1000 * (time.monotonic() - opened_s))
+        for _, connection in self._connections:
+            connection.close()
+        return waits
 
 
 class RoutedWriter:

@@ -18,7 +18,7 @@ from pymysql.cursors import DictCursor
 
 from services.shared.topology.server import Flavor
 from tests.support.lab.accounts import Account, Credentials
-from tests.support.lab.distribution import Distribution
+from tests.support.lab.distribution import Distribution, find_distribution
 from tests.support.lab.errors import LabError, ServerFailed
 from tests.support.lab.options import HOST, Role, server_options
 from tests.support.lab.packet_loss import PacketLoss
@@ -227,6 +227,13 @@ class LabInstance:
     async def restart(self) -> None:
         """End it if it runs (SIGTERM, orderly) and start it on the same data and port."""
         await self.shutdown()
+        await self.start()
+
+    async def upgrade(self, version: str) -> None:
+        """Restart it on the same data with a newer series (`8.4`), as the upgrade of its package does."""
+        distribution = await asyncio.to_thread(find_distribution, self.flavor, version)
+        await self.shutdown()
+        self._distribution = distribution
         await self.start()
 
     async def shutdown(self) -> None:
