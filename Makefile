@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate simulate-raft mutants chaos faults fuzz search release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants chaos faults fuzz search release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -46,7 +46,7 @@ VERSIONS ?= mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
 HELP := "Try it: demo playground examples" \
   "Develop: setup format lint lint-api breaking docs site clean" \
   "Test: test test-unit test-full test-versions test-compose test-install test-helm lab stores" \
-  "Search for faults: simulate faults mutants search" \
+  "Search for faults: simulate transcripts faults mutants search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
   "Measure and draw: bench benchmarks console-picture demo-picture" \
   "Release: protos packages release-stores release"
@@ -182,6 +182,9 @@ benchmarks: setup default-lab ## Measure on an idle machine, as root, and write 
 
 simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1]
 	@$(PYTHON) -m tests.simulation $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS) $(if $(REPORTS),--reports $(REPORTS)))
+
+transcripts: setup ## Rewrite the expected output of the simulator's transcripts [NAME=part], or write one for a seed: FROM_SEED=74 NAME=name
+	@$(PYTHON) -m tests.simulation.rewrite --jobs $(JOBS) --name "$(NAME)" $(if $(FROM_SEED),--seed $(FROM_SEED))
 
 simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]

@@ -19,7 +19,7 @@ from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.nodes import Service
 from tests.simulation.model.data import Gtids, Transaction, numbers_in, position_after
 from tests.simulation.model.server import PORT, Server
-from tests.simulation.node import SITES, Installation, node_address
+from tests.simulation.node import Installation, node_address
 from tests.simulation.processes import Process
 
 _REPORT_S: Final = 1.0
@@ -45,7 +45,7 @@ class Agent:
         if self.process is None or not self.process.is_alive:
             self.process = process = self._installation.process_on(self.server.host)
             process.spawn(self._watch())
-            for site in SITES:
+            for site in self._installation.sites:
                 process.spawn(self._follow(process, node_address(site).endpoint(Service.RECOVERY)))
 
     def kill(self) -> None:

@@ -108,7 +108,7 @@ class Checker:
     def violate(self, violation: Violation, evidence: str) -> None:
         if violation not in self.violations:
             self.violations[violation] = evidence
-            self.world.note(f"VIOLATION {violation}: {evidence}")
+            self.world.note(f"VIOLATION {violation}", evidence)
 
     def cluster_of(self, server: Server) -> Cluster:
         return next(cluster for cluster in self.clusters if server in cluster.members)
@@ -296,9 +296,9 @@ class Checker:
         loss, promotion = recovery.loss, self._promotions.get(recovery.recovery_id)
         successor = f" -> {recovery.successor.host}" if promotion and recovery.successor else ""
         claim = f", loss {loss.state.value}" if promotion and loss else ""
-        error = f": {recovery.error[:160]}" if recovery.error else ""
         self.world.note(
-            f"  {recovery.kind.value} of {recovery.failed.host}{successor}: {recovery.state.value}{claim}{error}"
+            f"  {recovery.kind.value} of {recovery.failed.host}{successor}: {recovery.state.value}{claim}",
+            recovery.error[:160],
         )
         self.coverage.count_recovery(recovery)
         self.last_error = self.last_error if recovery.started_by == AUTOMATIC else recovery.error

@@ -119,8 +119,9 @@ class Application:
         self, endpoint: Callable[[], InstanceKey | None], pause_s: float, router: Router | None = None
     ) -> None:
         """Write until cancelled; a router holds new connections during a drain."""
+        chance = self._world.stream(f"{self._host} every {pause_s} s")
         while True:
-            await asyncio.sleep(pause_s * self._world.chance.uniform(0.5, 1.5))
+            await asyncio.sleep(pause_s * chance.uniform(0.5, 1.5))
             while router is not None and router.is_holding and not (self._session and self._session.is_open):  # noqa: ASYNC110
                 await asyncio.sleep(_HOLD_S)
             if (key := endpoint()) is not None:

@@ -58,9 +58,10 @@ class Fleet:
         # The heartbeats of the profile `lan` cost a third of a round's time, so few rounds have it.
         profile = "lan" if scenario.seed % 10 == 0 and scenario.wan_delay_s < 0.01 else "wan"
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
+        self.installation.sites = SITES[-scenario.node_count :]
         self.installation.labels_query = scenario.labels_query
         self.installation.hook_points += ("post_failover",) if scenario.has_failover_hook else ()
-        self.nodes = self.checker.nodes = [Node(self.installation, site) for site in SITES]
+        self.nodes = self.checker.nodes = [Node(self.installation, site) for site in self.installation.sites]
         self.workstation = Workstation(self.installation, self.nodes)
         for name, members in specs.items():
             self._add_cluster(name, members)

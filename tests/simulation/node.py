@@ -62,6 +62,7 @@ class Installation:
     Attributes:
         profile: That of consensus, `lan` or `wan`.
         on_applied: Called with the state of a member whenever it has applied entries.
+        sites: Those that have a node.
     """
 
     world: World
@@ -71,11 +72,12 @@ class Installation:
     on_applied: Callable[[Machine], None]
     listeners: dict[str, Process] = field(default_factory=dict)
     members: dict[int, Member] = field(default_factory=dict)
+    sites: tuple[str, ...] = SITES
     labels_query: str = ""
     hook_points: tuple[str, ...] = ("rebuild",)
 
-    def process_on(self, host: str) -> Process:
-        return Process(self.world, self.listeners, host)
+    def process_on(self, host: str, program: str = "") -> Process:
+        return Process(self.world, self.listeners, host, program)
 
 
 class Node:
@@ -95,7 +97,7 @@ class Node:
         self._world.sites[self.host] = site
         members = tuple(
             (("member_id", number), ("name", name), ("address", node_address(name).host), ("site", name))
-            for number, name in enumerate(SITES, start=1)
+            for number, name in enumerate(installation.sites, start=1)
         )
         self._consensus_settings = _settings(ConsensusSettings, site, members=members, profile=installation.profile)
         self._log = new_store(self._consensus_settings)
@@ -126,7 +128,7 @@ class Node:
         }
         for service, run in services.items():
             if service not in self.processes or not self.processes[service].is_alive:
-                process = self.processes[service] = self._installation.process_on(self.host)
+                process = self.processes[service] = self._installation.process_on(self.host, service.label)
                 process.spawn(run(process))
 
     def kill(self, services: Iterable[Service] = Service) -> None:

@@ -36,7 +36,7 @@ _CODES: Final = grpc.StatusCode
 class Process:
     """A process on a host; it is also the `System` of its tasks. `listeners` are all processes by their endpoints."""
 
-    def __init__(self, world: World, listeners: dict[str, Process], host: str) -> None:
+    def __init__(self, world: World, listeners: dict[str, Process], host: str, program: str = "") -> None:
         self.world = world
         self.host = host
         self.listeners = listeners
@@ -44,7 +44,9 @@ class Process:
         self.handlers: dict[str, Any] = {}
         self.calls: dict[_Call, None] = {}
         """Those that it makes or serves."""
-        self._chance = random.Random(world.chance.getrandbits(64))
+        self._seed = world.stream(f"{program} on {host}").getrandbits(64)
+        self._chances: dict[int, random.Random] = {}
+        """By the number of bits, so that one more ID does not change the jitter of the probes."""
         self._loop = world.loop
         self._cpu_s = 0.0
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -123,7 +125,9 @@ class Process:
         block_on(self, lambda: asyncio.sleep(seconds))
 
     def random_bits(self, count: int) -> int:
-        return self._chance.getrandbits(count)
+        if count not in self._chances:
+            self._chances[count] = random.Random(self._seed + count)
+        return self._chances[count].getrandbits(count)
 
     def in_thread(self, call: Callable[[], T]) -> asyncio.Future[T]:
         async def run() -> T:

@@ -8,7 +8,7 @@ import logging
 import random
 import re
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -28,6 +28,7 @@ from tests.simulation.nemesis import Nemesis, remove_channel
 from tests.simulation.processes import Process
 from tests.simulation.promises import kill_any_server
 from tests.simulation.scenario import Scenario
+from tests.simulation.status import note_status
 from tests.simulation.workstation import alternatives, gives_up_writes
 
 _SETTLE_S: Final = 25.0
@@ -54,6 +55,8 @@ class Outcome:
         violations: The first evidence of each kind.
         timeline: Seconds since the start, and what happened then.
         digest: Of the timeline, the ledger and the logs of the servers; equal for equal runs.
+        outline: The timeline without times and details.
+        statements: What primacy has sent to each host in order to change its server.
     """
 
     scenario: Scenario
@@ -61,6 +64,8 @@ class Outcome:
     timeline: Sequence[tuple[float, str]]
     coverage: Coverage
     digest: str
+    outline: Sequence[str]
+    statements: Mapping[str, Sequence[str]]
 
     def report(self, up_to: Violation | None = None) -> str:
         """Return the scenario and its timeline, which may end with the first violation of a kind."""
@@ -104,7 +109,15 @@ async def _play(scenario: Scenario, verbose: bool, script: Script) -> Outcome:
             checker.coverage.count("rows", row.name.lower())
         facts = world.timeline, [(server.data.history, server.data.logged_s) for server in world.servers]
         digest = hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
-    return Outcome(scenario, dict(checker.violations), list(world.timeline), deepcopy(checker.coverage), digest)
+    return Outcome(
+        scenario,
+        dict(checker.violations),
+        list(world.timeline),
+        deepcopy(checker.coverage),
+        digest,
+        list(world.outline),
+        deepcopy(world.statements),
+    )
 
 
 async def _start_and_run(fleet: Fleet, script: Script) -> None:
@@ -116,7 +129,9 @@ async def _run_phases(fleet: Fleet) -> None:
     await _inject_faults(fleet)
     await _settle(fleet, _SETTLE_S)
     fleet.checker.check_reopened(fleet.clusters[0])
+    note_status(fleet)
     await _follow_remedies(fleet)
+    note_status(fleet)
     for cluster in fleet.clusters:
         if cluster.cluster_id:
             fleet.checker.check_whole(cluster)
@@ -222,7 +237,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
             if _stop_clients(fleet, fleet.checker.last_error):
                 tried = [earlier for earlier in tried if earlier != commands]
     if not _is_whole(fleet):
-        world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
+        world.note("remedies are left", " | ".join(await primacy.remedies()))
 
 
 async def _follow_refusal(fleet: Fleet, line: str) -> bool:

@@ -19,6 +19,8 @@ from tests.support.sites import Layout, OptionFile, SemiSync
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _CASCADE_EVERY: Final = 10
 _BLOCK: Final = 1000
+_THREE_NODES: Final = 0.1
+"""The share of the rounds that have three nodes without needing them."""
 RARE_ROW_SEEDS: Final = range(430_000, 440_000)
 PLANNED_WORK_SEEDS: Final = range(900_000, 1_000_000)
 _TOPOLOGIES: Final = {
@@ -164,6 +166,7 @@ class Scenario:
         last_pause_s: Time from the last event until all faults end.
         import_channel: The name of the channel from the other cluster; empty = the default channel.
         labels_query: Discovery's setting; if there is one, host names give no site.
+        node_count: 3, or 1 in dc3; a round then costs a third.
         has_failover_hook: The nodes call a hook after each failover.
     """
 
@@ -184,11 +187,19 @@ class Scenario:
     imports: Imports = Imports.NONE
     standby_site: str = ""
     import_channel: str = ""
+    node_count: int = 3
 
     @property
     def has_other_cluster(self) -> bool:
         is_moved = any(event.fault.action is Action.MOVE_TO_OTHER_CLUSTER for event in self.events)
         return is_moved or self.imports is not Imports.NONE
+
+    @property
+    def needs_three_nodes(self) -> bool:
+        """Whether a fault or the policy would mean something else with one node."""
+        actions = {event.fault.action for event in self.events}
+        hits_nodes = any(action.hits_nodes for action in actions) or Action.CUT_SITE in actions
+        return hits_nodes or self.policy is Policy.ALL_OBSERVERS
 
     def without(self, index: int) -> Scenario:
         """Return it without one event; the later ones keep their times."""
@@ -213,6 +224,7 @@ class Scenario:
             f"import {self.imports.name.lower()}": self.imports is not Imports.NONE,
             f"standby in {self.standby_site}": self.standby_site,
             f"on the channel {self.import_channel}": self.import_channel,
+            "one node": self.node_count == 1,
             "stock channels": layout.stock_channels,
             "unsynced": not layout.sync_binlog,
             "privileged clients": layout.privileged_clients,
@@ -226,6 +238,12 @@ class Scenario:
 
 def draw(seed: int) -> Scenario:
     """Return the scenario of a seed."""
+    scenario = _draw_family(seed)
+    has_three = scenario.needs_three_nodes or random.Random(f"nodes {seed}").random() < _THREE_NODES
+    return replace(scenario, node_count=3 if has_three else 1)
+
+
+def _draw_family(seed: int) -> Scenario:
     scenario = _draw_with_theme(seed)
     if seed in STANDBY_SEEDS:
         return _with_standby(scenario, random.Random(f"standby {seed}"))

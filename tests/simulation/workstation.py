@@ -189,7 +189,7 @@ class Workstation:
             case registry_pb2.SetPolicyRequest() if request.policy.cluster_id in self._named:
                 request.policy.cluster_id = self._named[request.policy.cluster_id]
         problem = await self._process.spawn(self._send(*call))
-        self._world.note(f"primacy {line}{problem and f': {problem[:200]}'}")
+        self._world.note(f"primacy {line}{problem and ' fails'}", problem[:200])
         self.refusal = problem
         return not problem
 
@@ -255,7 +255,7 @@ class Workstation:
             await work(InstanceKey.parse(ready))
             request.begin, request.serviced = False, ready
             ready, problem = await self._process.spawn(advance())
-        self._world.note(f"primacy roll {cluster}{problem and f': {problem[:200]}'}")
+        self._world.note(f"primacy roll {cluster}{problem and ' fails'}", problem[:200])
         return problem
 
     async def call(self, api: Api[Any], request: Any) -> Any:

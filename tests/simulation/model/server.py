@@ -164,7 +164,7 @@ class Server:
         return self.host
 
     def blank_data(self) -> Data:
-        return Data(str(uuid.UUID(int=self.world.chance.getrandbits(128), version=4)))
+        return Data(str(uuid.UUID(int=self.world.stream(f"data of {self.host}").getrandbits(128), version=4)))
 
     @property
     def runs(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import enum
+import hashlib
 import random
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
@@ -47,19 +48,24 @@ class World:
     Attributes:
         sites: The site of each host; a host that is not listed does not exist.
         timeline: What has happened, as seconds since the start and a sentence.
+        outline: The same without times and details.
+        statements: What primacy has sent to each host in order to change its server.
         crashes: Exceptions that have ended a task.
         added_delays_s: Further time of each packet on a kind of link, whatever the sites of its hosts.
     """
 
     def __init__(self, seed: int, wan_delay_s: float = 0.0) -> None:
         """Create a world without hosts; `wan_delay_s` is the time of a packet between two sites."""
-        self.chance = random.Random(f"world {seed}")
         self.sites: dict[str, str] = {}
         self.servers: list[Server] = []
         self.timeline: list[tuple[float, str]] = []
+        self.outline: list[str] = []
+        self.statements: dict[str, list[str]] = {}
         self.crashes: list[BaseException] = []
         self.added_delays_s: dict[Link, float] = {}
         self.loop = cast(VirtualLoop, asyncio.get_running_loop())
+        self._seed = seed
+        self._stream_counts: Counter[str] = Counter()
         self._wan_delay_s = wan_delay_s
         self._cuts: Counter[str | tuple[str, str]] = Counter()
         self._waiting: dict[asyncio.Future[bool], Callable[[], object]] = {}
@@ -78,8 +84,15 @@ class World:
     def moment_of(self, time: datetime) -> float:
         return (time - _EPOCH).total_seconds()
 
-    def note(self, text: str) -> None:
-        self.timeline.append((self.now_s - START_S, text))
+    def note(self, text: str, detail: str = "") -> None:
+        """Add a line to the timeline. Indent what primacy does; a transcript leaves out the detail."""
+        self.timeline.append((self.now_s - START_S, f"{text}: {detail}" if detail else text))
+        self.outline.append(text)
+
+    def stream(self, purpose: str) -> random.Random:
+        """Return new random numbers, which depend only on the seed and on the earlier streams of the same purpose."""
+        self._stream_counts[purpose] += 1
+        return random.Random(f"{self._seed} {purpose} {self._stream_counts[purpose]}")
 
     def server_at(self, endpoint: InstanceKey) -> Server | None:
         return next((server for server in self.servers if server.key == endpoint), None)
@@ -134,7 +147,7 @@ class World:
 
     def delay_s(self, host: str, peer: str) -> float:
         """Return the time of one packet, which varies by a fifth."""
-        delay_s = self.least_delay_s(host, peer) * (1 + 0.2 * self.chance.random())
+        delay_s = self.least_delay_s(host, peer) * (1 + 0.2 * _jitter(self._seed, host, peer, int(self.loop.now_s)))
         if (
             self.added_delays_s
             and host != peer
@@ -159,6 +172,12 @@ class World:
         finally:
             self._cuts -= Counter([what])
             self.changed()
+
+
+@lru_cache(maxsize=256)
+def _jitter(seed: int, host: str, peer: str, second: int) -> float:
+    """Return a number from 0 to 1. A link draws one per second, not per packet, so a further packet delays no other."""
+    return int.from_bytes(hashlib.blake2b(f"{seed} {host} {peer} {second}".encode(), digest_size=4).digest()) / 2**32
 
 
 def _resolve(future: asyncio.Future[bool], result: bool) -> None:
