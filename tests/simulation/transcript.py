@@ -21,13 +21,15 @@ import typing
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from tests.faults.claims import Violation
 from tests.faults.plan import Action, Fault
 from tests.simulation.rounds import Outcome
 from tests.simulation.scenario import Event, Scenario
 from tests.support.sites import Layout
+
+T = TypeVar("T", Scenario, Event)
 
 DIRECTORY: Final = Path(__file__).parent / "transcripts"
 
@@ -120,7 +122,7 @@ def masked(text: str) -> str:
 def rounded(scenario: Scenario) -> Scenario:
     """Return a scenario with its times in hundredths of a second."""
 
-    def of(value: Any) -> Any:
+    def of(value: T) -> T:
         times = {name: time_s for name, time_s in _items(value) if name.endswith(("pause_s", "hold_s")) and time_s}
         return replace(value, **{name: round(time_s, 2) for name, time_s in times.items()})
 
