@@ -115,8 +115,8 @@ class Installation:
         return next(server for server in self.fleet if server.endpoint in published)
 
 
-async def switch_over(installation: Installation) -> None:
-    """Move the primary role to the next server."""
+async def switch_over(installation: Installation, *, may_be_partial: bool = False) -> None:
+    """Move the primary role to the next server; with `may_be_partial`, a replica may connect too late."""
     servers, primary = list(installation.fleet), await installation.primary()
     target, leader = servers[(servers.index(primary) + 1) % len(servers)], await installation.suite.leader()
     request = recovery_pb2.StartSwitchoverRequest(
@@ -137,7 +137,11 @@ async def switch_over(installation: Installation) -> None:
         return [one for one in recoveries if one.recovery_id == recovery_id and one.HasField("end_time")]
 
     (recovery,) = await eventually(ended, within=_PATIENCE_S)
-    assert recovery.state == recovery.STATE_SUCCEEDED, [recovery.error, *(step.error for step in recovery.steps)]
+    errors = list(filter(None, (recovery.error, *(step.error for step in recovery.steps))))
+    if may_be_partial and recovery.state == recovery.STATE_SUCCEEDED_WITH_LOSSES:
+        progress(f"succeeded only in part: {errors}")
+    else:
+        assert recovery.state == recovery.STATE_SUCCEEDED, errors
     block = next(step for step in recovery.steps if step.kind == recovery_pb2.STEP_KIND_BLOCK)
     progress(f"recorded stall: {recovery.stall.ToMilliseconds()} ms; {block.outcome}")
 
@@ -154,7 +158,7 @@ async def switch_over_with_crowd(installation: Installation) -> Metrics:
         with primary.connect(account=installation.fleet.credentials.app) as connection, connection.cursor() as cursor:
             connection.begin()
             cursor.execute("SELECT id FROM app.writes LIMIT 1")
-            tasks.create_task(switch_over(installation))
+            tasks.create_task(switch_over(installation, may_be_partial=True))
             await eventually(is_draining, within=_PATIENCE_S)
             crowd = await asyncio.to_thread(Crowd, installation.proxy_port, _CROWD)
         waits_ms = await asyncio.to_thread(crowd.waits_ms, _PATIENCE_S)
@@ -246,6 +250,7 @@ async def main() -> int:
         figures: dict[tuple[str, str], dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
         async for case, metrics_by_client in _runs(flavor, cases, is_busy=is_busy):
             for client, metrics in metrics_by_client.items():
+                progress(f"{case}, {client}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items()))
                 for metric, value in metrics.items():
                     figures[case, client][metric].append(value)
         for (case, client), series in figures.items():
