@@ -1,8 +1,9 @@
 """Typed calls to the services of one or more nodes, each with a deadline; finds the members and their leader.
 
 A read uses the first node that is in contact with the majority (`Suite.current`). A call for the leader follows the
-redirection in `NOT_LEADER`. A stream continues on the next node when its node stops responding or is cut off. TLS files
-and tokens come from the environment, or on a node from its file.
+redirection in `NOT_LEADER`, and is repeated unchanged through an election, a late lease or a slow answer (`_Patience`).
+A stream continues on the next node when its node stops responding or is cut off. TLS files and tokens come from the
+environment, or on a node from its file.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
-from services.ctl.failure import CtlError, Exit, describe
+from services.ctl.failure import CtlError, Exit, delay_text, describe
 from services.ctl.nodes import union
 from services.ctl.output import ListT, PageT, all_pages
 from services.shared.runtime.clock import monotonic_s
@@ -124,6 +125,10 @@ _TRY_ANOTHER_NODE: Final = frozenset(
         grpc.StatusCode.RESOURCE_EXHAUSTED,
     }
 )
+_TRANSIENT: Final = frozenset({
+    "NO_LEADER", "NOT_LEADER", "DEPENDENCY_UNAVAILABLE", "OUTCOME_UNKNOWN", "OVERLOADED", "INDEX_NOT_APPLIED",
+    "TRUST_OUTDATED", "TOO_MANY_CALLS",
+})  # fmt: skip
 
 
 class CallFailed(Exception):
@@ -140,9 +145,19 @@ class CallFailed(Exception):
         return self.remote.code in _TRY_ANOTHER_NODE or self.remote.reason == "NOT_LEADER"
 
     @property
-    def electing(self) -> bool:
-        """Whether the call may succeed once a leader has been elected."""
-        return self.remote.reason in {"NO_LEADER", "NOT_LEADER"}
+    def is_transient(self) -> bool:
+        """Whether a service runs there, and may accept the same call later."""
+        return self.remote.reason in _TRANSIENT or self.remote.code is grpc.StatusCode.DEADLINE_EXCEEDED
+
+    @property
+    def is_disconnected(self) -> bool:
+        """Whether no service listens there, or it has closed the connection."""
+        return self.remote.code is grpc.StatusCode.UNAVAILABLE and not self.remote.reason
+
+    @property
+    def may_have_acted(self) -> bool:
+        """Whether the call may have taken effect nevertheless."""
+        return self.remote.reason in {"", "OUTCOME_UNKNOWN", "DEPENDENCY_UNAVAILABLE"}
 
     def described(self) -> CtlError:
         return describe(self.where, self.remote)
@@ -155,18 +170,14 @@ class NoNodeResponds(Exception):
         assert failures
         super().__init__(", ".join(failure.where for failure in failures))
         self.failures = failures
-
-    @property
-    def electing(self) -> bool:
-        """Whether the call may succeed once a leader has been elected."""
-        return any(failure.electing for failure in self.failures)
+        self.main_failure = next((failure for failure in failures if failure.remote.reason), failures[0])
 
     def described(self) -> CtlError:
         """Return one error for the user: the most informative one, and the other nodes that did not respond."""
-        telling = next((failure for failure in self.failures if failure.remote.reason), self.failures[0])
-        error = telling.described()
-        others = [failure.where.partition(" at ")[2] for failure in self.failures if failure is not telling]
-        if telling.remote.reason or not others:
+        main = self.main_failure
+        error = main.described()
+        others = [failure.where.partition(" at ")[2] for failure in self.failures if failure is not main]
+        if main.remote.reason or not others:
             return error
         return CtlError(f"{error} (also no response from {', '.join(others)})", Exit(error.exit_code))
 
@@ -189,6 +200,11 @@ def open_ctl_channel(endpoint: str, settings: CtlSettings | None) -> grpc.aio.Ch
 
 _ELECTION_PAUSE_S: Final = 0.25
 """Pause before the nodes are asked again for a leader: a fraction of an election."""
+_PATIENCE_S: Final = 60.0
+_PATIENCE_TIMEOUTS: Final = 6
+"""A call is repeated for a minute, or for this many times its timeout if that is shorter."""
+_QUIET_S: Final = 1.0
+"""A shorter delay is not reported."""
 _ELECTION_S: Final = 2.0
 """Longest wait for a leader before a read uses a node without one."""
 _STATUS_S: Final = 5.0
@@ -226,6 +242,28 @@ def _current_nodes(statuses: Mapping[NodeAddress, consensus_pb2.GetStatusRespons
     return tuple(sorted(nodes, key=lambda node: -following[node].applied_index))
 
 
+class _Patience:
+    """The pauses between the attempts of one call. They are reported on stderr, once for each reason."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self._limit_s = min(_PATIENCE_S, _PATIENCE_TIMEOUTS * timeout_s)
+        self._began_s: float | None = None
+        self._reported: set[str] = set()
+
+    async def pause(self, failed: NoNodeResponds) -> None:
+        """Wait before the next attempt, or raise `CtlError` if the time is over."""
+        self._began_s = self._began_s or time.monotonic()
+        waited_s, failure = time.monotonic() - self._began_s, failed.main_failure
+        if waited_s >= self._limit_s:
+            raise failed.described() from None
+        is_late = waited_s >= _QUIET_S or failure.remote.code is grpc.StatusCode.DEADLINE_EXCEEDED
+        if is_late and failure.remote.reason not in self._reported:
+            self._reported.add(failure.remote.reason)
+            reason = delay_text(failure.where, failure.remote)
+            sys.stderr.write(f"primacy: {reason}; trying again for up to {self._limit_s - waited_s:.0f} s\n")
+        await asyncio.sleep(_ELECTION_PAUSE_S)
+
+
 @dataclass(frozen=True, slots=True)
 class NodeResult(Generic[T]):
     """Result of a call to one node: a value or an error."""
@@ -247,6 +285,7 @@ class Suite:
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._current: tuple[NodeAddress, ...] = ()
         self._current_until = float("-inf")
+        self._was_connected = False
         self.may_be_outdated = False
         """A read was answered by a node that is not in contact with a majority."""
 
@@ -268,9 +307,11 @@ class Suite:
     async def at(self, endpoint: str, call: Call[T]) -> T:
         """Make one call to one endpoint, or raise `CallFailed`."""
         try:
-            return await call.make(self.channel(endpoint), self.timeout_s)
+            response = await call.make(self.channel(endpoint), self.timeout_s)
         except grpc.aio.AioRpcError as error:
             raise CallFailed(f"{call.service.label} at {endpoint}", parse_error(error)) from None
+        self._was_connected = True
+        return response
 
     async def current(self) -> tuple[NodeAddress, ...]:
         """Return the nodes that have the state of the majority, in the order to ask them; empty = none responds.
@@ -344,17 +385,31 @@ class Suite:
         return NodeResult(node, value, None)
 
     async def leader(self, call: Call[T]) -> T:
-        """Return the leader's response to an idempotent call, or raise `CtlError`; repeat it during an election."""
-        nodes = await self.current() or self.nodes
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.timeout_s
+        """Return the leader's response, or raise `CtlError`.
+
+        The same request is sent again while the obstacle may pass. So it must be idempotent, have a request id, or be
+        refused once it has taken effect.
+        """
+        patience, may_have_acted = _Patience(self.timeout_s), False
         while True:
             try:
-                return await self._follow_leader(call, nodes)
-            except NoNodeResponds as nobody:
-                if not nobody.electing or loop.time() + _ELECTION_PAUSE_S > deadline:
-                    raise nobody.described() from None
-            await asyncio.sleep(_ELECTION_PAUSE_S)
+                return await self._follow_leader(call, await self.current() or self.nodes)
+            except NoNodeResponds as failed:
+                if not self._may_pass(failed):
+                    raise failed.described() from None
+                may_have_acted |= any(failure.may_have_acted for failure in failed.failures)
+                await patience.pause(failed)
+            except CtlError as error:
+                if not may_have_acted:
+                    raise
+                hint = "an earlier attempt got no answer, and may have taken effect"
+                raise CtlError(f"{error} ({hint})", error.exit_code) from None
+
+    def _may_pass(self, failed: NoNodeResponds) -> bool:
+        """Return whether to wait. If no node has ever responded, the address is more likely wrong than restarting."""
+        return any(
+            failure.is_transient or (failure.is_disconnected and self._was_connected) for failure in failed.failures
+        )
 
     async def _follow_leader(self, call: Call[T], nodes: Sequence[NodeAddress]) -> T:
         """Ask each node at most once, continuing with the leader that a refusal names."""
@@ -373,25 +428,35 @@ class Suite:
                 queue[:0] = [name for name in (failure.remote.metadata.get("endpoint", ""),) if name]
         raise NoNodeResponds(tuple(failures.values()))
 
-    async def watch(self, stream: StreamCall[T]) -> AsyncIterator[T]:
+    async def watch(self, stream: StreamCall[T], *, own_work: bool = False) -> AsyncIterator[T]:
         """Yield the messages of a stream; when its node fails or is cut off, continue with that of the next node.
 
         The stream of another node starts with a snapshot again, so messages may be repeated.
+
+        Args:
+            own_work: It shows what the leader has just accepted. It is then opened again like a call of `leader`, also
+                while no node has learned of that work.
 
         Raises:
             CtlError: A node refused the call, or the last node has stopped responding.
         """
         failures: dict[NodeAddress, CallFailed] = {}
+        patience = _Patience(self.timeout_s)
         while True:
             current = await self.current()
             node = next((node for node in current or self.nodes if node not in failures), None)
             if node is None:
-                raise NoNodeResponds(tuple(failures.values())).described()
+                failed = NoNodeResponds(tuple(failures.values()))
+                if not own_work:
+                    raise failed.described()
+                await patience.pause(failed)
+                failures.clear()
+                continue
             needs_warning = not current
             try:
                 async with aclosing(self.stream_at(node.endpoint(stream.service), stream)) as messages:
                     async for message in messages:
-                        failures.clear()
+                        failures, patience = {}, _Patience(self.timeout_s)
                         if needs_warning:
                             _warn_outdated(node)
                             needs_warning = False
@@ -401,7 +466,8 @@ class Suite:
                     else:
                         return
             except CallFailed as failure:
-                if not failure.is_retryable_elsewhere:
+                is_behind = own_work and failure.remote.code is grpc.StatusCode.NOT_FOUND
+                if not (failure.is_retryable_elsewhere or is_behind):
                     raise failure.described() from None
                 failures[node] = failure
                 self._current_until = float("-inf")

@@ -89,6 +89,13 @@ def describe(where: str, error: RemoteError) -> CtlError:
     return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code)
 
 
+def delay_text(where: str, error: RemoteError) -> str:
+    """Return why a call that is being repeated has failed, without a next step."""
+    if error.reason in ("NO_LEADER", "NOT_LEADER"):
+        return "no node leads with a valid lease at the moment"
+    return f"{where}: {_error_text(error)}"
+
+
 _HUNG_UP: Final = ("Socket closed", "handshake failed")
 """Messages of gRPC when a server closes the connection before the first call."""
 

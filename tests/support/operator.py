@@ -19,11 +19,11 @@ class Operator:
         self._suite = suite
         self._fleet = fleet
 
-    async def run(self, line: str, *, code: int | None = 0) -> str:
+    async def run(self, line: str, *, code: int | None = 0, within_s: float = 30.0) -> str:
         """Return the output of a command, in which `{name}` stands for the endpoint of a server."""
         words = line.format(**{server.name: server.endpoint for server in self._fleet}).split()
         end = words.index("--") if "--" in words else len(words)
-        done = await primacy(*words[:end], "--nodes", str(self._suite.node(1).node), *words[end:])
+        done = await primacy(*words[:end], "--nodes", str(self._suite.node(1).node), *words[end:], within_s=within_s)
         assert code in (None, done.code), (done, self._suite.logs())
         return done.out + done.err
 

@@ -108,6 +108,9 @@ class Change(OptionGroup):
         try:
             with continues(f"the change continues if it has started; `primacy recoveries {self.request_id}` shows it"):
                 change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
+                if change.state == change.STATE_RUNNING:  # A repeated request does not wait for its end.
+                    async for recovery in follow(session.suite, self.request_id, own_work=True):
+                        change = recovery.change
         finally:
             progress.cancel()
         sources = [step.source for step in change.steps if step.source] or [change.source]
@@ -452,7 +455,7 @@ async def enable(
     progress, recovery_id = Progress(session), request.request_id
     with continues(f"the change continues if it has started; `primacy cancel {recovery_id}` stops it"):
         change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
-        async for recovery in follow(session.suite, recovery_id):
+        async for recovery in follow(session.suite, recovery_id, own_work=True):
             change = recovery.change
             progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING and step.wait)
     result = f"All members of {cluster} now use GTIDs."

@@ -34,8 +34,6 @@ from services.shared.runtime.values import read_secret
 
 _LONGEST_CALL_S: Final = 10
 """The longest wait of one call, and so the interval between two reports of progress."""
-_OUTAGE_S: Final = 60.0
-"""How long work that has begun waits for a leader, or for a node that restarts with a server on its host."""
 _REPEAT: Final = "the progress is recorded: repeat the command to continue"
 
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
@@ -84,19 +82,15 @@ class _Work:
                 raise CtlError(f"not done after {self._limit}: {waits_for}; {_REPEAT}", Exit.REFUSED)
 
     async def _call(self, request: Any) -> Any:
-        method, deadline_s = request.DESCRIPTOR.name.removesuffix("Request"), monotonic_s() + _OUTAGE_S
-        while True:
-            try:
-                response = await self._session.suite.leader(
-                    PLANNED_WORK.call(lambda stub: getattr(stub, method), request)
-                )
-            except CtlError as error:
-                if error.exit_code is not Exit.UNAVAILABLE or not self._has_begun or monotonic_s() > deadline_s:
-                    raise
-                await asyncio.sleep(1)
-            else:
-                self._has_begun = True
-                return response
+        method = request.DESCRIPTOR.name.removesuffix("Request")
+        try:
+            response = await self._session.suite.leader(PLANNED_WORK.call(lambda stub: getattr(stub, method), request))
+        except CtlError as error:
+            if self._has_begun and isinstance(request, pb.RetireServerRequest) and error.exit_code is Exit.NOT_FOUND:
+                return pb.RetireServerResponse()  # The answer to the call that forgot it was lost.
+            raise
+        self._has_begun = True
+        return response
 
     async def complete(self, request: Any, summary: str = "") -> None:
         """Repeat a request until it is done, and show the result."""

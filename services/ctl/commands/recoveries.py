@@ -34,10 +34,14 @@ from services.ctl.views.recoveries import recoveries_lines, recovery_lines, resu
 from services.shared.runtime.clock import utc_now
 
 
-async def follow(suite: Suite, recovery_id: str) -> AsyncIterator[pb.Recovery]:
-    """Yield the complete recovery, first as it is, then at each change until it has ended, or raise `CtlError`."""
+async def follow(suite: Suite, recovery_id: str, *, own_work: bool = False) -> AsyncIterator[pb.Recovery]:
+    """Yield the complete recovery, first as it is, then at each change until it has ended, or raise `CtlError`.
+
+    Args:
+        own_work: This command has started or changed it; see `Suite.watch`.
+    """
     request = pb.WatchRecoveryRequest(recovery_id=recovery_id, view=pb.RECOVERY_VIEW_FULL)
-    async for message in suite.watch(RECOVERY.stream(lambda stub: stub.WatchRecovery, request)):
+    async for message in suite.watch(RECOVERY.stream(lambda stub: stub.WatchRecovery, request), own_work=own_work):
         if not message.HasField("recovery"):
             continue
         yield message.recovery
@@ -70,7 +74,7 @@ async def until_ended(session: CommandSession, recovery_id: str, limit_s: float)
     try:
         with continues(still_running):
             async with asyncio.timeout(limit_s):
-                async for recovery in follow(session.suite, recovery_id):
+                async for recovery in follow(session.suite, recovery_id, own_work=True):
                     progress.show(recovery.steps)
     except TimeoutError:
         raise CtlError(still_running, Exit.UNAVAILABLE) from None
@@ -280,7 +284,7 @@ async def acknowledge(
         return
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
-    answer = await session.suite.first(RECOVERY.call(lambda stub: stub.Acknowledge, request))
+    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.Acknowledge, request))
     session.show(
         lambda: [line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged."))], answer
     )

@@ -302,6 +302,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def GetEpoch(self, request: pb.GetEpochRequest, context: Any) -> pb.GetEpochResponse:
         self._refer_to_leader(context)
+        self._app.node.require_clusters()
         return pb.GetEpochResponse(epoch=self._app.requests.epoch_of(request.cluster))
 
     def _refer_to_leader(self, context: Any) -> None:

@@ -22,7 +22,7 @@ from services.recovery.ports import (
     SideEffectHandlers,
 )
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import NoLeader, NotLeader
+from services.shared.runtime.errors import DependencyUnavailable, NoLeader, NotLeader
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -121,3 +121,9 @@ class RecoveryNode:
             if leader.leader and not leader.local:
                 raise NotLeader(leader.leader, leader.recovery_endpoint)
             raise NoLeader()
+        self.require_clusters()
+
+    def require_clusters(self) -> None:
+        """Raise `DependencyUnavailable` after a start, while a repeated request would look like a new or wrong one."""
+        if not {"topology", "records", "primaries"} <= self.state.synced:
+            raise DependencyUnavailable("recovery", "this node has not read the clusters yet")

@@ -81,6 +81,8 @@ class Recoveries:
         self._housekeeping: set[str] = set()
         """Clusters whose work is short, was not requested, and keeps the primary."""
         self._registering: dict[str, RecoveryKind] = {}
+        self._requested: dict[str, asyncio.Event] = {}
+        """By the ID of a requested recovery that has started: set when it is registered, or has failed before."""
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
         self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
@@ -154,6 +156,17 @@ class Recoveries:
         self._resting.discard(cluster_id)
         self._changed()
 
+    async def requested(self, request_id: str) -> Recovery | None:
+        """Return the recovery that an earlier request with this ID has started; its registration is waited for."""
+        if (registration := self._requested.get(request_id)) is not None:
+            await registration.wait()
+        record = self._node.state.records.get(request_id)
+        return None if record is None else record.recovery
+
+    def _end_registration(self, recovery_id: str) -> None:
+        if (registration := self._requested.pop(recovery_id, None)) is not None:
+            registration.set()
+
     async def request(self, recovery: Recovery, *, until_end: bool = False) -> Recovery:
         """Start a requested recovery; return it as registered, or as it ended. It continues if the client disconnects.
 
@@ -164,7 +177,10 @@ class Recoveries:
         result: asyncio.Future[Recovery] = asyncio.get_running_loop().create_future()
 
         async def work() -> None:
-            await self.run(recovery, registered=None if until_end else result)
+            try:
+                await self.run(recovery, registered=None if until_end else result)
+            finally:
+                self._end_registration(recovery.recovery_id)
             if not result.done():
                 result.set_result(self._node.state.records[recovery.recovery_id].recovery)
 
@@ -174,12 +190,19 @@ class Recoveries:
             async with asyncio.timeout(_HOUSEKEEPING_S):
                 while recovery.cluster_id in self._housekeeping:
                     await asyncio.wait([self._working[recovery.cluster_id]])
-        if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
-            other = self._node.state.open_record(recovery.cluster_id)
-            raise RecoveryOpen(recovery.cluster_id, other.recovery.recovery_id if other else "about to be registered")
-        self._housekeeping.discard(recovery.cluster_id)
         try:
+            if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
+                other = self._node.state.open_record(recovery.cluster_id)
+                other_id = other.recovery.recovery_id if other else "about to be registered"
+                is_own = recovery.recovery_id in self._requested
+                raise RecoveryOpen(recovery.cluster_id, recovery.recovery_id if is_own else other_id)
+            self._housekeeping.discard(recovery.cluster_id)
+            self._requested[recovery.recovery_id] = asyncio.Event()
             return await result
+        except RecoveryOpen as running:
+            if running.recovery_id != recovery.recovery_id:
+                raise
+            raise DependencyUnavailable("consensus", "an earlier attempt of this request is being registered") from None
         except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
@@ -264,6 +287,7 @@ class Recoveries:
             raise
         finally:
             del self._registering[recovery.cluster_id]
+            self._end_registration(recovery.recovery_id)
         if registered is not None and not registered.done():
             registered.set_result(runner.recovery)
         await self._finish(runner, actions)

@@ -100,9 +100,8 @@ class Requests:
         expected: Precondition = UNCONDITIONAL,
     ) -> Recovery:
         """Start the requested recovery of an instance; return it as registered."""
-        known = self._state.records.get(request_id) if request_id else None
-        if known is not None:
-            return known.recovery
+        if (known := await self._recoveries.requested(request_id)) is not None:
+            return known
         self._node.require_may_act()
         failed = self._state.snapshot.known_as(failed)
         epoch = self._require_epoch(str(failed), expected.epoch)
@@ -125,9 +124,8 @@ class Requests:
             cluster: Id or exact alias.
             request_id: UUID; a repeated one returns the recovery it started first. Empty: one is made.
         """
-        known = self._state.records.get(request_id) if request_id else None
-        if known is not None:
-            return known.recovery, None
+        if (known := await self._recoveries.requested(request_id)) is not None:
+            return known, None
         self._node.require_may_act()
         cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
         epoch = self._require_epoch(cluster, expected.epoch)
@@ -190,9 +188,8 @@ class Requests:
         self, instance: InstanceKey, request_id: str, owner: str, expected: Precondition = UNCONDITIONAL
     ) -> Recovery:
         """Make a server that came back a replica of the current primary; return the recovery as registered."""
-        known = self._state.records.get(request_id) if request_id else None
-        if known is not None:
-            return known.recovery
+        if (known := await self._recoveries.requested(request_id)) is not None:
+            return known
         self._node.require_may_act()
         epoch = self._require_epoch(str(instance), expected.epoch)
         server = self._instance(instance)
@@ -222,9 +219,8 @@ class Requests:
         primary_donor: bool = False,
     ) -> Recovery:
         """Replace the data of a server, and attach it in a cluster (empty: its own); return the registered recovery."""
-        known = self._state.records.get(request_id) if request_id else None
-        if known is not None:
-            return known.recovery
+        if (known := await self._recoveries.requested(request_id)) is not None:
+            return known
         self._node.require_may_act()
         epoch = self._require_epoch(cluster or str(instance), expected.epoch)
         server = self._instance(instance)
@@ -429,9 +425,9 @@ class Requests:
 
     async def change(self, request: ChangeRequest) -> Recovery:
         """Run a topology change, and return its record when it has ended; for a whole cluster, at its start."""
-        known = self._state.records.get(request.request_id) if request.request_id else None
-        if known is not None and known.recovery.change is not None:
-            return known.recovery
+        known = await self._recoveries.requested(request.request_id)
+        if known is not None and known.change is not None:
+            return known
         self._node.require_may_act()
         epoch = self.epoch_of(str(request.instance))
         plan = await self.plan_change(request)

@@ -11,7 +11,7 @@ from primacy.consensus.v1 import consensus_pb2, primary_pb2
 
 from services.ctl.client import PRIMARIES, Call, Suite
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.errors import ClusterUnknown, NoLeader, NotLeader
+from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NoLeader, NotLeader
 from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.ctl.ctl_world import FOLLOWER, SILENCE, FakeNode, running
 from tests.support.suite import free_base_port
@@ -135,9 +135,10 @@ async def test_followers_that_name_each_other_end_at_the_deadline() -> None:
     assert failure.value.exit_code is Exit.REFUSED
 
 
-async def test_leader_that_is_elected_meanwhile_answers() -> None:
+@pytest.mark.parametrize("obstacle", [NoLeader(), DependencyUnavailable("recovery", "the lease has just ended")])
+async def test_call_is_repeated_until_its_obstacle_has_passed(obstacle: Exception) -> None:
     async with AsyncExitStack() as stack:
-        (node,) = await fakes(stack, {"ListPrimaries": NoLeader()})
+        (node,) = await fakes(stack, {"ListPrimaries": obstacle})
         suite = await suite_of(stack, node.node)
         calls = 0
 

@@ -275,7 +275,9 @@ async def test_recover_waits_for_an_election_only_until_its_deadline() -> None:
         done = await ask(node, "recover", "p:3306", "--timeout", "600ms")
 
     assert done.code == 4
-    assert len([name for name, _ in node.asked if name == "StartRecovery"]) > 1
+    request_ids = [request.request_id for name, request in node.asked if name == "StartRecovery"]
+    assert (len(request_ids) > 1, len(set(request_ids))) == (True, 1)
+    assert done.err.count("trying again") == 1
 
 
 @pytest.mark.parametrize(

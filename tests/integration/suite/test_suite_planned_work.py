@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from pathlib import Path
 
 import pytest
+from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_SWITCHOVER
 
+from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab
-from tests.support.operator import named_shop, suite_of
+from tests.support.operator import is_read_only, named_shop, suite_of
 from tests.support.supervised import supervised
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -74,3 +77,42 @@ async def test_primary_is_replaced_while_an_idle_client_delays_its_shutdown(lab:
         idle_client.close()
         fleet["p"].kill()
         await stopping
+
+
+async def test_commands_outlast_a_late_lease_and_a_slow_answer(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        for line, service in (
+            ("switchover shop --to {a}", Service.CONSENSUS),
+            ("drain {b}", Service.CONSENSUS),
+            ("switchover shop --to {p}", Service.RECOVERY),
+        ):
+            process = suite.node(1).processes[service]
+            process.signal(signal.SIGSTOP)
+            resumption = asyncio.get_running_loop().call_later(9, process.signal, signal.SIGCONT)
+            try:
+                await operator.run(f"{line} --timeout 5s", within_s=90)
+            finally:
+                resumption.cancel()
+        assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [3]
+
+
+async def test_switchover_command_outlasts_a_restart_of_the_only_node(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        with fleet["a"].connect() as backup:  # The target cannot catch up, so the switchover is still running.
+            backup.query("LOCK TABLES app.writes READ")
+            await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
+            command = asyncio.create_task(operator.run("switchover shop --to {a}", within_s=90))
+
+            async def has_started() -> bool:
+                return any(recovery.kind == RECOVERY_KIND_SWITCHOVER for recovery in await node.recoveries())
+
+            await eventually(has_started, within=20, message=suite.logs)
+            node.kill()
+        node.start()
+        await command
+        assert [recovery.kind for recovery in await node.recoveries()].count(RECOVERY_KIND_SWITCHOVER) == 1
+        assert not await is_read_only(fleet["a"])
