@@ -35,7 +35,8 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.analysis.core.view import ClusterContext, ClusterView
-from services.shared.mysql.inspection import EXEMPT, USERS
+from services.shared.mysql.auth_plugins import AuthPlugin
+from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, USERS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.runtime.mapping import duration_from_proto, duration_to_proto, enum_mapping, mapping, time_to_proto
 from services.shared.topology.convert import (
@@ -92,6 +93,12 @@ def inspection_from_proto(
             recoveries=Account(server.recoveries.name, tuple(server.recoveries.grants) or None),
             replication_users=None if USERS in server.gaps else server.replication_users,
             exempt_accounts=None if EXEMPT in server.gaps else tuple(server.exempt_accounts),
+            auth_plugins=None
+            if AUTH_PLUGINS in server.gaps
+            else tuple(
+                AuthPlugin(plugin.name, plugin.active, plugin.account_count, plugin.accounts)
+                for plugin in server.auth_plugins
+            ),
             gaps=server.gaps,
         )
         for server in message.servers

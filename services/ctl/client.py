@@ -252,8 +252,8 @@ class _Patience:
 
     async def pause(self, failed: NoNodeResponds) -> None:
         """Wait before the next attempt, or raise `CtlError` if the time is over."""
-        self._began_s = self._began_s or time.monotonic()
-        waited_s, failure = time.monotonic() - self._began_s, failed.main_failure
+        self._began_s = self._began_s or monotonic_s()
+        waited_s, failure = monotonic_s() - self._began_s, failed.main_failure
         if waited_s >= self._limit_s:
             raise failed.described() from None
         is_late = waited_s >= _QUIET_S or failure.remote.code is grpc.StatusCode.DEADLINE_EXCEEDED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from typing import Any, Final
 
 from primacy.discovery.v1 import discovery_pb2 as pb
@@ -11,9 +12,11 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from services.discovery.app import DiscoveryApp
 from services.discovery.core.model import Answers
 from services.discovery.ports import QueryRunner
+from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.inspection import (
     ACCOUNT,
+    AUTH_PLUGINS,
     EXEMPT,
     GRANTS,
     ORIGINS,
@@ -111,6 +114,9 @@ class Inspector:
             recoveries=recoveries,
             replication_users=_granted(answers.rows.get(USERS)),
             exempt_accounts=_accounts(answers.rows.get(EXEMPT)),
+            auth_plugins=[
+                pb.Inspection.AuthPlugin(**asdict(AuthPlugin.of(row))) for row in answers.rows.get(AUTH_PLUGINS, ())
+            ],
             gaps={name: f"{name} could not be read" for name in asked if name not in answers.rows}
             | _gaps(answers)
             | gaps,

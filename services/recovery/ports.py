@@ -17,6 +17,7 @@ from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
+from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.shared.topology.channel import BinlogPosition, Upstream
@@ -232,6 +233,9 @@ class Executor(Protocol):
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Read what only the planner of this topology change needs; data that the server refuses is omitted."""
+
+    async def software(self, instance: Instance) -> Software | None:
+        """Return the plugins and options of a server; None = they could not be read."""
 
     async def privileged_clients(self, instance: Instance) -> Collection[str]:
         """Return the connected clients that MariaDB's `read_only` does not bind, as `user@host`; none if not known."""

@@ -15,6 +15,7 @@ from services.recovery.core import operations as op
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
@@ -489,6 +490,9 @@ class ModelSession(port.Session):
         return None
 
     # Clones.
+
+    def read_software(self) -> Software:
+        return self._look(lambda _: Software())
 
     def active_plugins(self) -> set[str]:
         return set(op.PLUGIN_LIBRARIES)

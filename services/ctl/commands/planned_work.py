@@ -54,10 +54,10 @@ drill = typer.Typer(help="Schedule a switchover, to prove that a promotion works
 class _Work:
     """Repeats the request of a command, and shows each effect and each reason to wait once."""
 
-    def __init__(self, session: CommandSession, wait_timeout: str = "1m") -> None:
+    def __init__(self, session: CommandSession, wait_timeout: str = "1m", soak_s: float = 0.0) -> None:
         self._session = session
         self._limit = wait_timeout
-        self._limit_s = parse_seconds(wait_timeout)
+        self._limit_s = parse_seconds(wait_timeout) + soak_s
         self._has_begun = False
         self.effects: list[str] = []
 
@@ -175,6 +175,16 @@ async def roll(
     site: SiteOption = "",
     successor: SuccessorOption = "",
     await_restart: RestartOption = False,
+    soak: Annotated[
+        str, typer.Option(metavar="DURATION", help="Watch each server in service for this long before the next.")
+    ] = "",
+    pause_before_primary: Annotated[
+        bool, typer.Option("--pause-before-primary", help="End after the replicas; continue without this option.")
+    ] = False,
+    ignore_option: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="Continue although the new version lacks this server option; repeatable."),
+    ] = None,
     resume: Annotated[bool, typer.Option("--resume", help="Continue an unfinished roll with another command.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Discard the progress of an unfinished roll.")] = False,
     reason: ReasonOption = "",
@@ -186,9 +196,10 @@ async def roll(
     For example: primacy roll shop -- ssh {host} 'apt upgrade -y && systemctl restart mysql'
 
     Replicas are first, then the primary, after one switchover. It stops at the first problem, with exit code 1. After
-    that or any other interruption, the same command continues with the server that was not finished.
+    that or any other interruption, the same command continues with the server that was not finished. An upgrade stops
+    after the first replica if the new version lacks the plugin of an account, or an option of the other servers.
     """
-    work, words = _Work(session, wait_timeout), words or []
+    work, words = _Work(session, wait_timeout, parse_seconds(soak) if soak else 0.0), words or []
     if cancel:
         if words or plan:
             raise CtlError("--cancel takes neither a command nor --plan", Exit.USAGE)
@@ -204,6 +215,9 @@ async def roll(
         site=site,
         successor=successor and parse_endpoint(successor),
         await_restart=await_restart,
+        soak=parse_optional_span(soak),
+        pause_before_primary=pause_before_primary,
+        ignored_options=ignore_option,
         owner=requester(),
         reason=reason,
         validate_only=plan,
@@ -214,6 +228,10 @@ async def roll(
             session.show_progress(line(strong(response.ready), f" ({count}): running {shlex.quote(words[0])}"))
             await _run(words, response.ready, session.output)
             request.serviced = response.ready
+    if response.roll.remaining and not plan:
+        primary = response.roll.remaining[0]
+        work.effects.append(f"paused before the primary {primary}")
+        return work.finish(f"the roll is paused before the primary {primary}: repeat it without --pause-before-primary")
     return work.finish(f"the roll is complete: {', '.join(response.roll.finished)}", is_plan=plan)
 
 

@@ -55,6 +55,9 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
             key_from_request(request.serviced, "serviced") if request.serviced else None,
             words_from_request(request.site, "site", _LONGEST_NAME),
             request.await_restart,
+            soak=_span(request, "soak", timedelta(), _YEAR),
+            pause_before_primary=request.pause_before_primary,
+            ignored_options=frozenset(name.lower().replace("-", "_") for name in request.ignored_options),
         )
         progress, roll = await self._work.roll(request.cluster, terms, _wait(request), dry_run=request.validate_only)
         response = pb.RollResponse(progress=_to_proto(progress), roll=roll_to_proto(roll) if roll else None)

@@ -23,10 +23,11 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import RecordUpdate
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
 from services.recovery.core.model.recovery import Precondition, Recovery, Terms
+from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.planned_work import drains, roll
 from services.recovery.core.planned_work.drains import DrainTerms
-from services.recovery.core.planned_work.moves import Change, Copy, Move, Store, Switchover, Waiting, Workplace
+from services.recovery.core.planned_work.moves import Change, Copy, Inspect, Move, Store, Switchover, Waiting, Workplace
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -82,6 +83,7 @@ class _Job:
     next_move: NextMove
     marks: dict[InstanceKey, Instance] = field(default_factory=dict)
     probed: set[InstanceKey] = field(default_factory=set)
+    software: dict[InstanceKey, Software | None] = field(default_factory=dict)
 
 
 class PlannedWorkRequests:
@@ -266,11 +268,17 @@ class PlannedWorkRequests:
 
     async def _run(self, job: _Job, progress: Progress) -> str:
         """Make the moves that are possible now; return what the job then waits for, empty = it is done."""
+        effect_count = len(progress.effects)
         while not (running := self._running(job.cluster_id)):
             place = await self._workplace(job)
             if self._running(job.cluster_id) or self._record(job.cluster_id).version != place.record.version:
                 return self._running(job.cluster_id) or "the roles of the cluster are changing"
-            move = job.next_move(place)
+            try:
+                move = await self._next_move(job, place)
+            except WorkRefused:
+                if len(progress.effects) == effect_count:
+                    raise
+                return "the next step is being checked"  # An error has no effects; the next call is refused.
             if isinstance(move, Waiting) and move.unread is not None and move.unread not in job.probed:
                 job.probed.add(move.unread)
                 await self._monitoring.discover(move.unread)
@@ -281,6 +289,13 @@ class PlannedWorkRequests:
             except (RecordChanged, RecoveryOpen, EpochChanged):
                 return "other work in the cluster is running"
         return running
+
+    async def _next_move(self, job: _Job, place: Workplace) -> Store | Switchover | Copy | Change | Waiting | None:
+        while isinstance(move := job.next_move(place), Inspect):
+            readings = (self._node.executor.software(place.server(key)) for key in move.servers)
+            job.software.update(zip(move.servers, await asyncio.gather(*readings), strict=True))
+            place = replace(place, software=dict(job.software))
+        return move
 
     def _running(self, cluster_id: str) -> str:
         self._node.require_lease()
@@ -364,6 +379,7 @@ class PlannedWorkRequests:
             not node.policies.why_not_reconciled(primary),
             self._recovery,
             str(new_uuid()),
+            dict(job.software),
         )
 
     def _recovery(self, recovery_id: str) -> Recovery | None:

@@ -31,6 +31,7 @@ from services.recovery.core.commands import (
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
+from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.positions import by_position
 from services.recovery.core.procedures.changes.context import ServerDetails
@@ -381,6 +382,9 @@ class StepExecutor:
         if instance.flavor is not Flavor.MARIADB or instance.stalled:
             return set()
         return await self._ask(instance, lambda session: session.privileged_clients(), otherwise=set())
+
+    async def software(self, instance: Instance) -> Software | None:
+        return await self._ask(instance, lambda session: session.read_software(), otherwise=None)
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:

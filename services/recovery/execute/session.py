@@ -27,6 +27,7 @@ from typing import Final, NamedTuple, Self, TypeVar
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
+from services.recovery.core.model.software import Software
 from services.recovery.core.operations import Kill, Operation
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
@@ -517,6 +518,10 @@ class Session(ABC):
     @abstractmethod
     def read_configuration(self, instance: Instance) -> Instance:
         """Read both of these, and the startup options."""
+
+    @abstractmethod
+    def read_software(self) -> Software:
+        """Return its plugins and options."""
 
     @abstractmethod
     def read_details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:

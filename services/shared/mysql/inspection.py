@@ -1,10 +1,11 @@
-"""The queries for the variables and accounts that a preflight needs, by the name of their result. Pure."""
+"""The queries for the variables and accounts that a preflight and a roll need. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from services.shared.mysql.auth_plugins import select_auth_plugins
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.read_only import exempting_privilege, select_origins
 
@@ -14,6 +15,7 @@ VARIABLES: Final = "variables"
 ORIGINS: Final = "origins"
 PERSISTED: Final = "persisted"
 USERS: Final = "users"
+AUTH_PLUGINS: Final = "authentication plugins"
 EXEMPT: Final = "accounts exempt from read_only"
 
 _VARIABLES: Final = (
@@ -54,6 +56,7 @@ def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, 
         VARIABLES: f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names}) OR Variable_name LIKE 'rpl_semi_sync_%'",
         ACCOUNT: "SELECT CURRENT_USER() AS account",
         GRANTS: "SHOW GRANTS",
+        AUTH_PLUGINS: select_auth_plugins(dialect),
     }
     origins = select_origins(dialect)
     if origins:
@@ -73,6 +76,22 @@ def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, 
         listed = ", ".join(map(literal, users))
         asked[USERS] = f"SELECT User AS user, Repl_slave_priv AS granted FROM mysql.user WHERE User IN ({listed})"  # noqa: S608
     return asked
+
+
+def select_options(dialect: Dialect) -> str:
+    """Return the statement for the variables from option files and the command line; empty: the server has none.
+
+    Persisted ones are left out: MySQL starts although it does not know them.
+    """
+    if dialect.mariadb:
+        condition = "information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN IN ('CONFIG', 'COMMAND-LINE')"
+    elif dialect.persists_variables:
+        condition = (
+            "performance_schema.variables_info WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'PERSISTED', 'DYNAMIC')"
+        )
+    else:
+        return ""
+    return f"SELECT VARIABLE_NAME AS name FROM {condition}"  # noqa: S608
 
 
 def select_hosts(user: str) -> str:

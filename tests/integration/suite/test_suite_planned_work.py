@@ -30,7 +30,8 @@ async def test_roll_continues_after_a_failed_command_and_a_member_is_retired(lab
         await first.restart()
         assert "--resume" in await operator.run("roll shop -- true", code=1)
 
-        await operator.run(f"roll shop --resume -- mkdir {tmp_path}/{{{{port}}}}")
+        output = await operator.run(f"roll shop --resume -- mkdir {tmp_path}/{{{{port}}}}")
+        assert f"{second.endpoint} has not restarted" in output
         assert all((tmp_path / str(server.port)).is_dir() for server in fleet)
         assert "a switchover; no writes for" in await operator.run("status shop", code=None)
         assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [2]

@@ -229,12 +229,12 @@ class LabInstance:
         await self.shutdown()
         await self.start()
 
-    async def upgrade(self, version: str) -> None:
+    async def upgrade(self, version: str, *options: str) -> None:
         """Restart it on the same data with a newer series (`8.4`), as the upgrade of its package does."""
         distribution = await asyncio.to_thread(find_distribution, self.flavor, version)
         await self.shutdown()
         self._distribution = distribution
-        await self.start()
+        await self.start(*options)
 
     async def shutdown(self) -> None:
         """Send SIGTERM and wait for the orderly end; a stopped process is resumed for it, a killed one reaped."""

@@ -9,6 +9,7 @@ from dataclasses import replace
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.ports import LockOut
@@ -71,6 +72,9 @@ class FakeExecutor:
 
     async def privileged_clients(self, instance: Instance) -> tuple[str, ...]:
         return ()
+
+    async def software(self, instance: Instance) -> Software:
+        return Software()
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Return nothing."""

@@ -309,6 +309,7 @@ class Meddler:
         self.prepare = executor.prepare
         self.read = executor.read
         self.details = executor.details
+        self.software = executor.software
         self.privileged_clients = executor.privileged_clients
         self.keep_sessions = executor.keep_sessions
         self.await_answer = executor.await_answer

@@ -128,6 +128,7 @@ def server(key: InstanceKey, flavor: Flavor) -> PreflightReading:
         instance,
         variables=HEALTHY[flavor],
         exempt_accounts=("primacy@%", "root@localhost"),
+        auth_plugins=(),
         # A primary was made writable while it ran.
         origins={"read_only": "explicit" if replica else "dynamic"},
         persisted={} if replica else {"super_read_only": "ON"},

@@ -13,6 +13,7 @@ from typing import Self
 
 from services.analysis.core.kinds import Claim, Severity
 from services.analysis.core.view import Check
+from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -57,6 +58,7 @@ class PreflightReading:
         recoveries: The account of recoveries.
         replication_users: For each user name, whether an account with this name may replicate; None = not read.
         exempt_accounts: MariaDB: the accounts that `read_only` does not bind, as `user@host`; None = not read.
+        auth_plugins: The plugins that its accounts use; None = not read.
         gaps: The reasons for values that were not read, by name.
     """
 
@@ -68,6 +70,7 @@ class PreflightReading:
     recoveries: Account = field(default_factory=Account)
     replication_users: Mapping[str, bool] | None = None
     exempt_accounts: tuple[str, ...] | None = None
+    auth_plugins: tuple[AuthPlugin, ...] | None = None
     gaps: Mapping[str, str] = field(default_factory=dict)
 
     @property

@@ -26,7 +26,8 @@ from services.analysis.core.checks.variables import (
     set_variable,
     unlogged,
 )
-from services.shared.mysql.inspection import EXEMPT, GRANTS, ORIGINS, USERS
+from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, missing_plugins, plugin_remedy
+from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, ORIGINS, USERS
 from services.shared.mysql.privileges import (
     READER_TASKS,
     RECOVERY_TASKS,
@@ -259,6 +260,36 @@ def _replication_accounts(subject: Subject) -> Verdict:
     )
 
 
+def _auth_plugins(subject: Subject) -> Verdict:
+    own, primary = subject.server.auth_plugins, subject.primary
+    if primary is None or subject.is_primary:
+        return None
+    if own is None or primary.auth_plugins is None:
+        return Undecided((subject.server if own is None else primary).gaps.get(AUTH_PLUGINS, "accounts were not read"))
+    if not (missing := missing_plugins(own, primary.auth_plugins)):
+        return None
+    return Fault(
+        "; ".join(f"{plugin.name} is not active, and is the plugin of {plugin.named_accounts}" for plugin in missing),
+        remedy="; ".join(plugin_remedy(plugin.name, subject.instance.version_numbers) for plugin in missing),
+    )
+
+
+def _native_passwords(subject: Subject) -> Verdict:
+    """Accounts are replicated, so they are reported once. MySQL 5.7 has no other plugin to change to."""
+    if subject.dialect.mariadb or not subject.is_primary or subject.instance.version_numbers < (8, 0):
+        return None
+    if subject.server.auth_plugins is None:
+        return subject.unread(AUTH_PLUGINS)
+    for plugin in subject.server.auth_plugins:
+        if plugin.name == NATIVE_PASSWORD and plugin.active:
+            return Fault(
+                f"{NATIVE_PASSWORD} is the plugin of {plugin.named_accounts}",
+                remedy="before an upgrade, ALTER USER ... IDENTIFIED WITH caching_sha2_password BY ...;"
+                " a channel without TLS then needs GET_SOURCE_PUBLIC_KEY = 1",
+            )
+    return None
+
+
 def _rejoin_account(subject: Subject) -> Verdict:
     """After a failover in a pair, no channel is left whose account could be copied; MariaDB never shows accounts."""
     if subject.cluster.replication_user or not subject.is_primary or not subject.replicas:
@@ -324,6 +355,18 @@ ACCOUNT_RULES: Final = (
         Impact.BREAKS,
         "if this server is promoted, the others cannot connect to it as replicas",
         _replication_accounts,
+    ),
+    Problem(
+        "auth-plugin",
+        Impact.BREAKS,
+        "if this server is promoted, these accounts cannot log in: neither replicas nor applications",
+        _auth_plugins,
+    ),
+    Problem(
+        "native-password",
+        Impact.NOTE,
+        "these accounts cannot log in after an upgrade: MySQL 8.4 disables that plugin by default, and 9.0 removes it",
+        _native_passwords,
     ),
     Problem(
         "rejoin-account",

@@ -36,6 +36,8 @@ class Roll:
     finished: tuple[InstanceKey, ...] = ()
     current: InstanceKey | None = None
     serviced: bool = False
+    return_time: datetime | None = None
+    process: int = 0
 
 
 @dataclass(frozen=True, slots=True)

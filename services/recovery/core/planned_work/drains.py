@@ -1,7 +1,7 @@
 """Takes servers out of service, and returns them. Each function returns the next move, or None when none is left.
 
     drain:   record -> move its replicas -> switchover -> acknowledgements end -> readers leave
-    undrain: start replication -> catch up -> move its replicas back -> no finding -> record -> acknowledgements
+    undrain: start replication -> catch up -> logins work -> its replicas return -> no finding -> record -> acknowledge
 
 A drain is recorded first, and only if the record is unchanged since the check. So two drains at the same time cannot
 each count on the server of the other one. Functions raise `WorkRefused` with the reason and the remedy.
@@ -24,10 +24,12 @@ from services.recovery.core.model.member import Role
 from services.recovery.core.model.planned_work import DrainedServer
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.planned_work.moves import Change, Copy, Move, Store, Switchover, Waiting, Workplace
+from services.recovery.core.planned_work.upgrades import require_logins
 from services.recovery.core.positions import executed, lag_of, received, without
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.situation import instance_of, silence
+from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -212,16 +214,21 @@ def undrain(
 
 def _return(place: Workplace, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
     server = place.server(entry.endpoint)
+    known = instance_of(place.discovered, server.key)
     if silent := silence(server):
+        if known.reading.has_failed and known.reading.error_number == PLUGIN_NOT_LOADED:
+            raise WorkRefused(
+                f"{server.key} stays drained, because primacy's accounts cannot log in there: {known.reading.error}."
+                " Enable that plugin in its option file, restart it, and repeat the command"
+            )
         return Waiting(f"{server.key} {silent}")
     if await_restart and server.process == entry.process:
         return Waiting(f"{server.key} has not restarted yet")
-    known = instance_of(place.discovered, server.key)
     if known.reading.has_failed or (known.process, known.replicating) != (server.process, server.replicating):
         return Waiting(f"{server.key} is being read", server.key)
     if server.key == place.primary.key:
         return None
-    if move := _replicate(place, server, owner):
+    if move := _replicate(place, server, owner) or require_logins(place, server, f"{server.key} stays drained"):
         return move
 
     for replica in map(place.server, entry.replicas[:1]):

@@ -13,6 +13,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.software import Software
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -32,6 +33,7 @@ class Workplace:
         is_reconciled: primacy may change the semi-synchronous settings of its servers now.
         ended: Returns a recovery of the journal by its ID; None = it has not started, or was evicted.
         new_id: An unused ID for a recovery.
+        software: The results of this request's `Inspect`; None = the server could not be read.
     """
 
     record: PublishedPrimary
@@ -43,6 +45,7 @@ class Workplace:
     is_reconciled: bool
     ended: Callable[[str], Recovery | None]
     new_id: str
+    software: Mapping[InstanceKey, Software | None]
 
     @property
     def work(self) -> PlannedWork:
@@ -103,6 +106,13 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
+class Inspect:
+    """Read the plugins and options of servers."""
+
+    servers: tuple[InstanceKey, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Waiting:
     """Nothing can be done now. `unread` is a server whose state discovery has not seen yet."""
 
@@ -110,4 +120,4 @@ class Waiting:
     unread: InstanceKey | None = None
 
 
-Move = Store | Switchover | Copy | Change | Waiting
+Move = Store | Switchover | Copy | Change | Inspect | Waiting

@@ -1,19 +1,23 @@
 """A roll: drains each member in turn for the work of a client, and returns it. The primary is last.
 
+    for each member: healthy, nothing lacks on those before -> soak -> pause -> drain -> the client's work -> undrain
+
 The record says which server is drained, and whether its work has succeeded. After an interruption, only work that was
 not reported as successful is repeated. Functions raise `WorkRefused` with the reason and the remedy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.cluster.registry_gates import moment
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
+from services.recovery.core.planned_work import upgrades
 from services.recovery.core.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
 from services.recovery.core.planned_work.moves import Move, Store, Waiting, Workplace
 from services.shared.topology.instance import Instance
@@ -32,10 +36,13 @@ class RollTerms:
     serviced: InstanceKey | None = None
     site: str = ""
     await_restart: bool = False
+    soak: timedelta = timedelta()
+    pause_before_primary: bool = False
+    ignored_options: frozenset[str] = frozenset()
 
 
 def roll(place: Workplace, terms: RollTerms) -> Move | None:
-    """Return the next move; None: the current server is ready for its work, or the roll is complete."""
+    """Return the next move; None: the current server is ready for its work, or the roll is paused or complete."""
     state = place.work.roll
     if state is None or state.client_id != terms.client_id:
         if not terms.begin:
@@ -45,25 +52,68 @@ def roll(place: Workplace, terms: RollTerms) -> Move | None:
     current = state.current
 
     if current is not None and state.serviced:
-        if move := undrain(place, [current], terms.drain.owner, await_restart=terms.await_restart) or unprotected(
-            place
-        ):
-            return move
-        remaining = tuple(endpoint for endpoint in state.remaining if endpoint != current)
-        return _store(place, replace(state, remaining=remaining, finished=(*state.finished, current)), None)
+        returning = undrain(place, [current], terms.drain.owner, await_restart=terms.await_restart)
+        return returning or unprotected(place) or _finish(place, state, place.server(current))
     if current is not None and current == terms.serviced:
-        return Store(replace(place.work, roll=replace(state, serviced=True)))
+        warnings = () if terms.await_restart else _not_restarted(place, current)
+        return Store(replace(place.work, roll=replace(state, serviced=True)), warnings)
     if current is not None and place.drain_of(current) is not None:
         return drain(place, [current], terms.drain)
 
     members = _in_order(place, map(place.server, state.remaining))
     if not members:
         return _store(place, replace(state, remaining=()), None) if state.remaining else None
-    if wait := _require_health(place) or unprotected(place):
-        return wait
+    if move := _require_health(place) or unprotected(place) or _compare(place, members, terms):
+        return move
+    if move := _soak(place, state, terms.soak):
+        return move
+    if terms.pause_before_primary and members[0].key == place.primary.key:
+        return None if current is None else _store(place, state, None)
     if current != members[0].key:
         return _store(place, replace(state, remaining=tuple(member.key for member in members)), members[0].key)
     return drain(place, [members[0].key], terms.drain)
+
+
+def _not_restarted(place: Workplace, endpoint: InstanceKey) -> tuple[str, ...]:
+    """Warn if the work has ended without a restart: one that follows later would overlap the next drain."""
+    server, entry = place.server(endpoint), place.drain_of(endpoint)
+    if entry is None or not server.reading.last_check_valid or server.process != entry.process:
+        return ()
+    return (f"warning: {endpoint} has not restarted; if your command restarts it later, use --await-restart",)
+
+
+def _finish(place: Workplace, state: Roll, server: Instance) -> Move:
+    """Record that the current server has returned."""
+    assert state.current is not None
+    if upgrades.is_older(place.primary, server) and (move := upgrades.inspect(place, [server, place.primary])):
+        return move
+    remaining = tuple(endpoint for endpoint in state.remaining if endpoint != state.current)
+    state = replace(state, remaining=remaining, finished=(*state.finished, state.current))
+    store = _store(place, replace(state, return_time=place.now, process=server.process), None)
+    return replace(store, effects=tuple(upgrades.changed_behavior(place, server)))
+
+
+def _compare(place: Workplace, remaining: Sequence[Instance], terms: RollTerms) -> Move | None:
+    """Refuse if the finished servers lack what the others need. Accounts may have changed since they returned."""
+    assert place.work.roll is not None
+    for server in map(place.server, place.work.roll.finished):
+        if server.reading.last_check_valid and server.cluster_id == place.record.cluster_id:
+            move = upgrades.require_logins(place, server, "no further server is drained")
+            if move := move or upgrades.require_options(place, server, remaining, terms.ignored_options):
+                return move
+    return None
+
+
+def _soak(place: Workplace, state: Roll, duration: timedelta) -> Move | None:
+    """Wait while the last server that has returned is watched. A restart is too short for an alarm, but stops it."""
+    if not duration or state.return_time is None:
+        return None
+    server, end_time = place.server(state.finished[-1]), state.return_time + duration
+    if server.reading.last_check_valid and server.process != state.process:
+        work = replace(place.work, roll=replace(state, return_time=place.now, process=server.process))
+        refusal = f"{server.key} has restarted during its soak: read its error log, then repeat the roll"
+        return Store(work, refusal=refusal)
+    return Waiting(f"{server.key} soaks until {moment(end_time)}") if place.now < end_time else None
 
 
 def _store(place: Workplace, state: Roll, current: InstanceKey | None) -> Store:

@@ -34,6 +34,7 @@ class MysqlSession(SqlSession):
     read_settings = queries.read_settings
     read_semi_sync = queries.read_semi_sync
     read_configuration = queries.read_configuration
+    read_software = queries.read_software
     read_details = queries.read_details
     refusing_variables = queries.refusing_variables
     wrote_since_start = queries.wrote_since_start

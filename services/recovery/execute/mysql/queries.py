@@ -21,6 +21,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.software import Software
 from services.recovery.core.operations import StartReplica, Threads
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
@@ -35,10 +36,12 @@ from services.recovery.execute.session import (
     CloneHistory,
 )
 from services.shared.mysql import application_sessions, commit_waits, privileges
+from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
 from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.inspection import select_options
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
 from services.shared.mysql.privileges import Task, may_install_plugins
 from services.shared.mysql.process import process_of, select_process
@@ -752,6 +755,17 @@ def _lacks(session: SqlSession, names: str, table: str = "") -> str:
     grantee = quoted_account(str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"]))
     missing = f"{names} on {table}" if table else names
     return f"recovery's account lacks {missing} on {session.key}: run `GRANT {names} ON {table or '*.*'} TO {grantee}`"
+
+
+def read_software(session: SqlSession) -> Software:
+    dialect = session.dialect
+    statements = filter(None, (select_auth_plugins(dialect), "SHOW GLOBAL VARIABLES", select_options(dialect)))
+    plugins, variables, *options = session.query(*statements)
+    return Software(
+        tuple(map(AuthPlugin.of, plugins)),
+        {str(row["Variable_name"]).lower(): str(row["Value"]) for row in variables},
+        frozenset(str(row["name"]).lower() for rows in options for row in rows),
+    )
 
 
 def active_plugins(session: SqlSession) -> set[str]:

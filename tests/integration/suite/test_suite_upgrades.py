@@ -1,0 +1,103 @@
+"""`primacy roll` upgrades real servers, and stops while the primary still has the old version."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from services.shared.topology.server import Flavor
+from tests.support.eventually import eventually
+from tests.support.lab import Fleet, Lab, LabInstance
+from tests.support.operator import named_shop, suite_of
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
+
+_CLIENT = """
+import socket, sys
+with socket.create_connection(("127.0.0.1", {port})) as test:
+    test.sendall(sys.argv[1].encode() + b"\\n")
+    sys.exit(test.recv(1) != b"0")
+"""
+
+
+@asynccontextmanager
+async def command_for(
+    fleet: Fleet, directory: Path, work: Callable[[LabInstance], Awaitable[None]]
+) -> AsyncIterator[str]:
+    """Yield a command for `roll` that has this process work on a server, because the servers are its children."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            port = int(await reader.readline())
+            await work(next(server for server in fleet if server.port == port))
+            writer.write(b"0")
+        finally:
+            writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as listener:
+        script = directory / "work.py"
+        script.write_text(_CLIENT.format(port=listener.sockets[0].getsockname()[1]))
+        yield f"{sys.executable} {script} {{{{port}}}}"
+
+
+async def test_roll_stops_at_the_first_server_that_accounts_cannot_log_in_to(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", version="8.0", semi_sync=True, options_for={"p": ["--expire-logs-days=7"]})
+    first, second = sorted(fleet.replicas, key=lambda replica: replica.port)
+    for account in (fleet.credentials.replication, fleet.credentials.app):
+        await fleet["p"].execute(
+            f"ALTER USER {account.user} IDENTIFIED WITH mysql_native_password BY '{account.password}'"
+        )
+    for replica in fleet.replicas:
+        await replica.execute("STOP REPLICA", "START REPLICA")
+    async with (
+        suite_of(fleet, tmp_path) as suite,
+        command_for(fleet, tmp_path, lambda server: server.upgrade("8.4")) as command,
+    ):
+        operator = await named_shop(suite, fleet)
+        await operator.run("policy set shop --durability strict --reason test")
+        assert "is the plugin of repl@%, app@%" in await operator.run("preflight shop", code=None)
+
+        output = await operator.run(f"roll shop -- {command}", code=1, within_s=200)
+        assert f"{first.endpoint} stays drained, because repl@%, app@% cannot log in" in output
+        assert f"{first.endpoint}  auth-plugin" in await operator.run("preflight shop", code=5)
+        assert "cannot log in" in await operator.run(f"undrain {first.endpoint}", code=1)
+
+        await first.upgrade("8.4", "--mysql-native-password=ON")
+        assert "--ignore-option expire_logs_days" in await operator.run(f"roll shop -- {command}", code=1, within_s=100)
+        assert [(await server.variable("version"))[:3] for server in (second, fleet["p"])] == ["8.0", "8.0"]
+        assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [1]
+
+
+async def test_roll_soaks_pauses_before_the_primary_and_continues(lab: Lab, tmp_path: Path) -> None:
+    options = {"p": ["--innodb-defragment=1"]}
+    fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB, version="10.11", options_for=options)
+    async with (
+        suite_of(fleet, tmp_path) as suite,
+        command_for(fleet, tmp_path, lambda server: server.upgrade("11.8")) as command,
+    ):
+        operator = await named_shop(suite, fleet)
+        output = await operator.run(f"roll shop -- {command}", code=1, within_s=100)
+        assert "innodb_snapshot_isolation is 'ON'" in output
+        assert "--ignore-option innodb_defragment" in output
+
+        roll = "roll shop --ignore-option innodb-defragment"
+        await eventually(lambda: _has_run_for_two_seconds(fleet["a"]), within=10)
+        await fleet["a"].restart()
+        assert "restarted during its soak" in await operator.run(f"{roll} --soak 1h -- {command}", code=1, within_s=100)
+        output = await operator.run(f"{roll} --soak 8s --pause-before-primary -- {command}", within_s=100)
+        assert "paused before the primary" in output
+        assert int(await fleet["a"].status("Uptime")) >= 8
+        assert (await fleet["p"].variable("version")).startswith("10.11")
+
+        assert "the roll is complete" in await operator.run(f"{roll} -- {command}", within_s=100)
+        assert (await fleet["p"].variable("version")).startswith("11.8")
+
+
+async def _has_run_for_two_seconds(server: LabInstance) -> bool:
+    """A process is identified by the second of its start."""
+    return int(await server.status("Uptime")) >= 2
