@@ -108,6 +108,7 @@ class Agent:
 
     def _execute(self, action: pb.AgentAction) -> pb.AgentResult:
         server = self.server
+        self._world.operations[server.host].append(f"agent: {action.WhichOneof('kind')}")
         if action.HasField("open_gate"):
             self._set_gate(pb.Assignment.GATE_OPEN)
             return pb.AgentResult()

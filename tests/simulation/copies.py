@@ -69,6 +69,7 @@ class RebuildHook(hook_pb2_grpc.HookServiceServicer):
             return hook_pb2.RunHookResponse()
         server = self._world.server_at(InstanceKey.parse(request.event.instance))
         assert server is not None
+        self._world.operations[server.host].append(f"hook: copy of {request.event.donor}")
         copying = self._world.spawn(copy_data(server, InstanceKey.parse(request.event.donor), self._witness))
         if problem := await asyncio.shield(copying):
             await context.abort(grpc.StatusCode.INTERNAL, problem)

@@ -56,7 +56,7 @@ class Outcome:
         timeline: Seconds since the start, and what happened then.
         digest: Of the timeline, the ledger and the logs of the servers; equal for equal runs.
         outline: The timeline without times and details.
-        statements: What primacy has sent to each host in order to change its server.
+        operations: The statements, orders and copies with which primacy has changed a server, by its host.
     """
 
     scenario: Scenario
@@ -65,7 +65,7 @@ class Outcome:
     coverage: Coverage
     digest: str
     outline: Sequence[str]
-    statements: Mapping[str, Sequence[str]]
+    operations: Mapping[str, Sequence[str]]
 
     def report(self, up_to: Violation | None = None) -> str:
         """Return the scenario and its timeline, which may end with the first violation of a kind."""
@@ -116,7 +116,7 @@ async def _play(scenario: Scenario, verbose: bool, script: Script) -> Outcome:
         deepcopy(checker.coverage),
         digest,
         list(world.outline),
-        deepcopy(world.statements),
+        deepcopy(world.operations),
     )
 
 

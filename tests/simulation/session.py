@@ -205,7 +205,7 @@ class ModelSession(port.Session):
         if link.is_killed:
             raise link.lost()
         self._witness.before_operation(link, operation, recovery)
-        self._world.statements.setdefault(link.server.host, []).extend(operation.sql(link.server.release.dialect))
+        self._world.operations[link.server.host] += operation.sql(link.server.release.dialect)
         if not isinstance(operation, op.Clone):
             await statements.apply(link, operation)
         elif problem := await asyncio.shield(self._world.spawn(copy_data(link.server, operation.donor, self._witness))):

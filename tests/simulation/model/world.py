@@ -7,7 +7,7 @@ import contextvars
 import enum
 import hashlib
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -49,7 +49,7 @@ class World:
         sites: The site of each host; a host that is not listed does not exist.
         timeline: What has happened, as seconds since the start and a sentence.
         outline: The same without times and details.
-        statements: What primacy has sent to each host in order to change its server.
+        operations: The statements, orders and copies with which primacy has changed a server, by its host.
         crashes: Exceptions that have ended a task.
         added_delays_s: Further time of each packet on a kind of link, whatever the sites of its hosts.
     """
@@ -60,7 +60,7 @@ class World:
         self.servers: list[Server] = []
         self.timeline: list[tuple[float, str]] = []
         self.outline: list[str] = []
-        self.statements: dict[str, list[str]] = {}
+        self.operations: defaultdict[str, list[str]] = defaultdict(list)
         self.crashes: list[BaseException] = []
         self.added_delays_s: dict[Link, float] = {}
         self.loop = cast(VirtualLoop, asyncio.get_running_loop())
