@@ -19,6 +19,8 @@ from services.shared.mysql.inspection import (
     AUTH_PLUGINS,
     EXEMPT,
     GRANTS,
+    LOG_FILTER_OPTIONS,
+    LOG_FILTERS,
     ORIGINS,
     PERSISTED,
     USERS,
@@ -107,7 +109,7 @@ class Inspector:
             self._queries.forget(instance.key)
         return pb.Inspection(
             instance=instance_to_proto(instance),
-            variables=_pairs(answers.rows.get(VARIABLES), "Variable_name", "Value"),
+            variables=_variables(answers),
             origins=_pairs(answers.rows.get(ORIGINS), "name", "origin"),
             persisted=_pairs(answers.rows.get(PERSISTED), "name", "value"),
             probes=probes,
@@ -162,6 +164,13 @@ def _accounts(rows: Rows | None) -> tuple[str, ...] | None:
 
 def _pairs(rows: Rows | None, name: str, value: str) -> dict[str, str] | None:
     return None if rows is None else {str(row[name]).lower(): str(row[value] or "") for row in rows}
+
+
+def _variables(answers: Answers) -> dict[str, str] | None:
+    variables = _pairs(answers.rows.get(VARIABLES), "Variable_name", "Value")
+    columns = ((name.lower(), value) for row in answers.rows.get(LOG_FILTERS, ()) for name, value in row.items())
+    filters = {name: str(value) for name, value in columns if name in LOG_FILTER_OPTIONS and value}
+    return variables and variables | filters
 
 
 def _granted(rows: Rows | None) -> dict[str, bool] | None:

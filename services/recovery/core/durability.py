@@ -74,9 +74,16 @@ def why_unattainable(situation: Situation) -> str:
 
 
 def failover_warnings(situation: Situation) -> tuple[str, ...]:
-    """Return what would go wrong after a single failure, once the strict durability of the policy is in force."""
-    if not situation.policy.is_strict:
+    """Return what would go wrong after a single failure, once the durability of the policy is in force."""
+    if situation.policy.durability in (None, Durability.ASYNC):
         return ()
+    untested = tuple(
+        f"{server.key} runs MySQL {server.version}, with which only asynchronous replication is tested"
+        for server in situation.cluster
+        if () < server.version_numbers < (8, 0)
+    )
+    if not situation.policy.is_strict:
+        return untested
     situation = levelled(situation)
     primary, replicas = situation.primary, situation.direct_replicas
     policy = replace(
@@ -88,7 +95,7 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
     cluster = replace(ReplicaSet.of(situation), policy=policy)
     # The reconciliation decides which replicas acknowledge, whatever they do now.
     unset = [altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in cluster.replicas]
-    return tuple(weakness.text for weakness in weaknesses(replace(cluster, replicas=unset)))
+    return (*untested, *(weakness.text for weakness in weaknesses(replace(cluster, replicas=unset))))
 
 
 def _should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:

@@ -15,12 +15,18 @@ VARIABLES: Final = "variables"
 ORIGINS: Final = "origins"
 PERSISTED: Final = "persisted"
 USERS: Final = "users"
+LOG_FILTERS: Final = "filters of the binary log"
 AUTH_PLUGINS: Final = "authentication plugins"
 EXEMPT: Final = "accounts exempt from read_only"
+
+LOG_FILTER_OPTIONS: Final = ("binlog_do_db", "binlog_ignore_db")
+"""Most versions show these only in the status of the binary log; a preflight lists them among the variables."""
 
 _VARIABLES: Final = (
     "binlog_expire_logs_seconds",
     "binlog_format",
+    "binlog_row_image",
+    "binlog_row_value_options",
     "enforce_gtid_consistency",
     "event_scheduler",
     "expire_logs_days",
@@ -56,6 +62,7 @@ def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, 
         VARIABLES: f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names}) OR Variable_name LIKE 'rpl_semi_sync_%'",
         ACCOUNT: "SELECT CURRENT_USER() AS account",
         GRANTS: "SHOW GRANTS",
+        LOG_FILTERS: dialect.show_binary_log_status,
         AUTH_PLUGINS: select_auth_plugins(dialect),
     }
     origins = select_origins(dialect)

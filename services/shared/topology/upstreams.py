@@ -7,6 +7,7 @@ a source for all rules, and the server from which it imports is neither probed n
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import astuple
 
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
@@ -64,6 +65,20 @@ def options_of(channel: ReplicationChannel) -> ReplicationChannel:
         tls=channel.tls,
         settings=channel.settings,
     )
+
+
+def changed_options(channel: ReplicationChannel, accepted: ReplicationChannel) -> list[str]:
+    """Return which of the options that decide what is imported differ from the accepted ones, such as `filters`."""
+    pairs: dict[str, tuple[object, object]] = {
+        "delay": (channel.sql_delay, accepted.sql_delay),
+        "TLS": (channel.tls, accepted.tls),
+    }
+    present, recorded = channel.settings, accepted.settings
+    if present is not None and recorded is not None:
+        pairs["account"] = present.user or recorded.user, recorded.user
+        if present.filters is not None and recorded.filters is not None:  # Servers list them in any order.
+            pairs["filters"] = list(map(set, astuple(present.filters))), list(map(set, astuple(recorded.filters)))
+    return [name for name, (value, expected) in pairs.items() if value != expected]
 
 
 def is_stopped_by_hand(channel: ReplicationChannel) -> bool:

@@ -117,3 +117,20 @@ async def test_switchover_command_outlasts_a_restart_of_the_only_node(lab: Lab, 
         await command
         assert [recovery.kind for recovery in await node.recoveries()].count(RECOVERY_KIND_SWITCHOVER) == 1
         assert not await is_read_only(fleet["a"])
+
+
+async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> None:
+    options = {"p": ["--binlog-ignore-db=private", "--binlog-row-image=MINIMAL"]}
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        report = await operator.run("preflight shop", code=None)
+        assert "binlog_ignore_db = private" in report
+        assert "binlog_row_image = MINIMAL" in report
+
+        await fleet["b"].execute("INSERT INTO app.writes (id) VALUES (1)")
+
+        async def warns() -> bool:
+            return "transactions that the primary lacks" in await operator.run("retire {b} --plan")
+
+        await eventually(warns, within=30, message=suite.logs)

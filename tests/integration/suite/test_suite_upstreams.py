@@ -91,6 +91,25 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
 
 
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_filters_that_a_restart_has_reset_are_reported(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a x", flavor=flavor)
+    account = fleet.credentials.replication
+    await make_outside_source(fleet["x"], [fleet["p"], fleet["a"]])
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
+        operator = Operator(suite, fleet)
+        await _import_into_shop(suite, fleet)
+        (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
+        await operator.run("upstream accept shop")
+        await operator.run("setting set recoveries off --reason restart")
+        await fleet["p"].restart()
+
+        async def is_reported() -> bool:
+            return "differs in its filters" in await operator.run("findings --output json", code=None)
+
+        await eventually(is_reported, within=60, message=suite.logs)
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     source, account = fleet["x"], fleet.credentials.replication

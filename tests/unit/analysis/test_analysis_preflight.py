@@ -240,6 +240,15 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         pytest.param(
             MY,
             R1,
+            variables(binlog_row_value_options="PARTIAL_JSON"),
+            "binlog-partial-json",
+            NOTE,
+            persist("binlog_row_value_options", "''"),
+            id="partial JSON updates",
+        ),
+        pytest.param(
+            MY,
+            R1,
             variables(log_replica_updates="OFF"),
             "log-replica-updates",
             CRITICAL,
@@ -708,3 +717,8 @@ def test_missing_account_for_a_former_primary_is_said_where_no_other_server_show
     assert found(MY, (P, R1)) == [P]
     assert found(MARIA, (P, R1, R2)) == [P]
     assert found(MY, (P, R1, R2)) == found(MY, (P,)) == found(MARIA, (P, R1), user="repl") == []
+
+
+def test_unsupported_series_is_named() -> None:
+    report = looked_at(MARIA, {R1: instance(version="10.6.22-MariaDB")})
+    assert said(report, "version-unsupported") == [("r1", NOTE, ())]

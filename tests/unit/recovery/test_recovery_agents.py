@@ -11,13 +11,13 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 from services.recovery.core.agents import Gate, LogOffer, gate_of
 from services.recovery.core.commands import Command, FenceCommand, RescueCommand, RescueResult, StepResult
 from services.recovery.core.engine.machine import RecoveryMachine
-from services.recovery.core.health.agents import agent_problems
+from services.recovery.core.health.agents import agent_problems, agents_summary
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import ServerSettings
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -199,3 +199,10 @@ def test_the_verdict_has_what_keeps_applications_away(
     own: AgentReport, of_candidate: AgentReport, reasons: list[str]
 ) -> None:
     assert [cause.reason for cause in agent_problems({P: own, key("a"): of_candidate}, P, key("a"))] == reasons
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_no_rescue_is_promised_from_an_encrypted_log(is_encrypted: bool) -> None:
+    members = [primary(settings=ServerSettings(binlog_encryption=is_encrypted)), replica("a")]
+    summary = agents_summary({P: AgentReport(process="mysqld")}, P, members, Policy())
+    assert ("cannot rescue" in summary) is is_encrypted

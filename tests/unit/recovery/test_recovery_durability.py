@@ -237,6 +237,12 @@ def test_strict_durability_warns_of_its_worst_case(replicas: list[Instance], war
     assert warning in warnings[0] if warning else not warnings
 
 
+def test_semi_sync_warns_of_mysql_5_7() -> None:
+    servers = snapshot(primary(reading=READ, semi_sync=OFF), live("a", version="5.7.44"))
+    (warning,) = failover_warnings(Situation(servers, P, NOW, PlanningPolicy(durability=Durability.SEMI_SYNC)))
+    assert warning.startswith("a:3306 runs MySQL 5.7.44")
+
+
 @pytest.mark.parametrize(("last_seen", "chosen"), [(100, key("a")), (110, None)])
 def test_strict_failover_gives_up_only_what_was_never_acknowledged(last_seen: int, chosen: object) -> None:
     failed = primary(semi_sync=WAITS, executed_gtid_set=f"{uuid(1)}:1-{last_seen}")

@@ -16,7 +16,7 @@ from services.analysis.core.checks.variables import (
     set_variable,
     unlocked,
 )
-from services.shared.mysql.inspection import VARIABLES
+from services.shared.mysql.inspection import LOG_FILTER_OPTIONS, LOG_FILTERS, VARIABLES
 
 _DAY_S: Final = 86_400
 
@@ -52,6 +52,14 @@ def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Ve
         return Fault(f"{name} = {value}: {words}", *fix)
 
     return judge
+
+
+def _log_filters(subject: Subject) -> Verdict:
+    if LOG_FILTERS in subject.server.gaps:
+        return subject.unread(LOG_FILTERS)
+    variables = subject.server.variables or {}
+    filters = [f"{name} = {variables[name]}" for name in LOG_FILTER_OPTIONS if variables.get(name)]
+    return Fault("; ".join(filters), remedy="remove it from the option file, then restart") if filters else None
 
 
 BINARY_LOG_RULES: Final = (
@@ -90,6 +98,24 @@ BINARY_LOG_RULES: Final = (
         Impact.SLOWS,
         "statements may have a different effect on a replica: the promoted server has different data",
         Wanted(("binlog_format",), among("ROW"), "ROW"),
+    ),
+    Problem(
+        "binlog-filters",
+        Impact.SLOWS,
+        "what it does not log reaches no replica, and is missing after a promotion although no loss is stated",
+        _log_filters,
+    ),
+    Problem(
+        "binlog-row-image",
+        Impact.NOTE,
+        "an export of its errant transactions cannot check them for conflicts",
+        Wanted(("binlog_row_image",), among("FULL"), "FULL"),
+    ),
+    Problem(
+        "binlog-partial-json",
+        Impact.NOTE,
+        "errant transactions that change JSON values cannot be exported, which stops a rebuild",
+        Wanted(("binlog_row_value_options",), among(""), "''"),
     ),
     Problem(
         "sync-binlog",

@@ -38,6 +38,8 @@ from services.shared.mysql.privileges import (
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
 
+_SUPPORTED: Final = {False: ((8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
+"""The series of MySQL, and of MariaDB."""
 _COMPILED: Final = ("compiled", "compile-time")
 
 
@@ -129,6 +131,15 @@ def _versions(subject: Subject) -> Verdict:
     )
 
 
+def _supported(subject: Subject) -> Verdict:
+    instance = subject.instance
+    supported = _SUPPORTED[subject.dialect.mariadb]
+    if not instance.version_numbers or instance.version_numbers in supported:
+        return None
+    series = " or ".join(f"{major}.{minor}" for major, minor in supported)
+    return Fault(f"it runs {instance.version}", remedy=f"upgrade to {series}; until then, try a switchover")
+
+
 def _flavors(subject: Subject) -> Verdict:
     primary = subject.primary
     if primary is None or primary.instance.flavor is subject.instance.flavor:
@@ -173,6 +184,7 @@ IDENTITY_RULES: Final = (
         "if it is promoted, servers with an older version cannot replicate from it",
         _versions,
     ),
+    Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this series", _supported),
     Problem("flavor", Impact.BREAKS, "its GTIDs cannot be compared: it cannot be promoted", _flavors),
     Problem(
         "report-host",

@@ -8,6 +8,7 @@ from services.analysis.core.view import ClusterView, Seen
 from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import (
+    changed_options,
     channel_of,
     channel_option,
     command_for,
@@ -59,6 +60,12 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
             elif upstream.channel.source not in (channel.source, channel.endpoint):
                 text = f"{described(channel)} would have the source {upstream.channel.source} on a new primary"
                 yield Seen(server.key, text, accept)
+            elif changed := changed_options(channel, upstream.channel):
+                text = f"{described(channel)} differs in its {' and '.join(changed)} from what a new primary would get"
+                remedy = f"{accept} keeps the present options"
+                if "filters" in changed:
+                    remedy = f"if a restart has reset the filters, set them again, also in the option file; or {remedy}"
+                yield Seen(server.key, text, remedy)
 
 
 def _without_binary_log(primary: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:

@@ -55,6 +55,8 @@ def agents_summary(reports: Reports, primary: InstanceKey, members: Sequence[Ins
     replicas = [member for member in members if primary in member.sources]
     if not policy.rescue_timeout or not replicas:
         return fence
+    if any(member.key == primary and member.settings and member.settings.binlog_encryption for member in members):
+        return f"{fence}, but cannot rescue its last transactions: its binary log is encrypted"
     reasons = ((replica.key, _why_no_rescue(replica, primary, reports)) for replica in replicas)
     obstacles = [f"{key} {reason}" for key, reason in reasons if reason]
     if len(obstacles) == len(replicas):

@@ -63,7 +63,8 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
     if new := [server for server in servers if place.drain_of(server.key) is None]:
         plan_drain(place, [server.key for server in new], terms.successor)
         entries = (_entry(place, server, endpoints, terms) for server in new)
-        return Store(place.work.with_drained(*entries), tuple(f"{server.key} is being drained" for server in new))
+        effects = tuple(text for server in new for text in (f"{server.key} is being drained", *_errant(place, server)))
+        return Store(place.work.with_drained(*entries), effects)
 
     drains = [entry for server in servers if (entry := place.drain_of(server.key))]
     if short := [replace(entry, end_time=end_time) for entry in drains if entry.end_time + _LEAST_EXTENSION < end_time]:
@@ -94,8 +95,16 @@ def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: Insta
         elif server.reading.last_check_valid and (shortage := _shortage(place, primary, leaving)):
             raise WorkRefused(f"{server.key} cannot be drained: {shortage}")
         effects += (f"{replica.key} gets another source" for replica in _served_by(place, server, keys))
-        effects.append(f"{server.key} is out of service")
+        effects += (f"{server.key} is out of service", *_errant(place, server))
     return effects
+
+
+def _errant(place: Workplace, server: Instance) -> tuple[str, ...]:
+    """Warn of transactions that would be lost if a drained server were reinstalled or switched off."""
+    key = server.key
+    if not instance_of(place.discovered, key).errant_gtid_set and place.role_of(server) is not Role.DIVERGED:
+        return ()
+    return (f"warning: {key} has transactions that the primary lacks; `primacy errant export {key}` saves them",)
 
 
 def _entry(place: Workplace, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
