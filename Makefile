@@ -128,13 +128,13 @@ breaking: setup ## Refuse contract changes that break clients of the last releas
 	else echo "no release tag to compare with"; fi
 
 test: setup default-lab ## Unit tests, and failovers on MySQL and MariaDB; or all tests in TESTS=path [JOBS=2]
-	@TMPDIR=$(SCRATCH) $(PYTEST) $(or $(TESTS),-m quick)
+	@TMPDIR=$(SCRATCH) $(PYTEST) --durations 10 $(or $(TESTS),-m quick)
 
 test-unit: setup ## Unit tests only; installs no server
 	@TMPDIR=$(SCRATCH) $(PYTEST) tests/unit
 
 test-full: setup lab stores ## All tests that `make test` leaves out
-	@TMPDIR=$(SCRATCH) $(PYTEST) -m "not quick" $(TESTS)
+	@TMPDIR=$(SCRATCH) $(PYTEST) --durations 10 -m "not quick" $(TESTS)
 
 test-versions: setup lab stores ## Run the tests on real servers on each version: make test-versions [VERSIONS="mysql-8.0 mariadb-11.8"] [TESTS=path]
 	@failed=; for version in $(VERSIONS); do \

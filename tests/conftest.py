@@ -7,6 +7,7 @@ import importlib
 import os
 import pkgutil
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -14,6 +15,8 @@ from hypothesis import HealthCheck, settings
 import services
 from services.shared.runtime.values import CONFIG_VARIABLE
 from tests.support.lab import Flavor, Lab
+
+_UNIT_TESTS = Path(__file__).parent / "unit"
 
 # How long an example takes says more about the machine than about the code.
 _SEARCH = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False, database=None)
@@ -25,12 +28,20 @@ os.environ[CONFIG_VARIABLE] = ""  # primacy may be installed on this machine.
 gc.disable()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare `make test` the import of the files without a quick test, which each of its processes would pay for."""
+    if config.option.markexpr != "quick" or not collection_path.match("test_*.py"):
+        return None
+    return None if collection_path.is_relative_to(_UNIT_TESTS) or "quick" in collection_path.read_text() else True
+
+
 @pytest.hookimpl(tryfirst=True)  # Before `-m` selects by markers.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark unit tests as quick, and put them last: then no process is left alone with a long file."""
     unit_tests = {item for item in items if item.nodeid.startswith("tests/unit/")}
     for item in unit_tests:
-        item.add_marker(pytest.mark.quick)
+        if not item.get_closest_marker("slow"):
+            item.add_marker(pytest.mark.quick)
     items.sort(key=lambda item: item in unit_tests)
 
 

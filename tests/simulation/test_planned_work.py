@@ -60,7 +60,7 @@ def test_roll_upgrades_with_one_switchover_and_no_alarm(flavor: Flavor, policy: 
         assert (cluster.epoch, list(cluster.defects()), alarms) == (2, [], [])
         assert health_of(fleet).last_promotion.HasField("stall")
 
-    run(script, topology, policy, flavor)
+    run(script, topology, policy, flavor, node_count=1)
 
 
 def test_only_one_of_two_simultaneous_drains_gets_the_last_acknowledging_replica() -> None:
@@ -87,7 +87,7 @@ def test_a_blank_server_replaces_the_primary_without_an_alarm() -> None:
         await asyncio.sleep(20)
         assert (list(cluster.defects()), alarms, len(health_of(fleet).members)) == ([], [], 3)
 
-    run(script, THREE, STRICT)
+    run(script, THREE, STRICT, node_count=1)
 
 
 @pytest.mark.parametrize("is_healthy", [True, False])
@@ -105,4 +105,4 @@ def test_a_drill_runs_only_in_a_healthy_cluster(is_healthy: bool) -> None:
         assert (cluster.epoch, "not healthy" in drill.problem) == (1 + is_healthy, not is_healthy)
         assert drill.next_time.seconds - drill.last_time.seconds == 7 * 86_400
 
-    run(script, THREE)
+    run(script, THREE, node_count=1)

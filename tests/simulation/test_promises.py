@@ -68,7 +68,7 @@ def test_commits_that_would_wait_after_a_failover_are_announced(topology: str) -
         ready = condition_of(fleet, Condition.TYPE_FAILOVER_READY)
         assert (ready.reason, "a failover to r1.dc2:3306" in ready.evidence) == ("commits-would-wait", True)
 
-    run(script, topology, STRICT)
+    run(script, topology, STRICT, node_count=1)
 
 
 @pytest.mark.parametrize("features", [{}, {"filtered": ("r3",)}], ids=["delayed", "filtered"])
@@ -82,7 +82,7 @@ def test_replica_that_cannot_hand_over_its_last_write_delays_no_failover(
         await kill_as_announced(fleet, p, ahead=r3)
         assert fleet.clusters[0].published in (r1, r2)
 
-    run(script, f"{THREE} r3@dc3{'' if features else '{delay=3600}'}", STRICT, flavor, **features)
+    run(script, f"{THREE} r3@dc3{'' if features else '{delay=3600}'}", STRICT, flavor, **features, node_count=1)
 
 
 def test_write_that_only_a_delayed_replica_acknowledges_is_not_promised() -> None:
@@ -90,7 +90,7 @@ def test_write_that_only_a_delayed_replica_acknowledges_is_not_promised() -> Non
         p, _, r2 = fleet.clusters[0].members
         await kill_as_announced(fleet, p, ahead=r2)
 
-    run(script, DELAYED, semi_sync=SemiSync.DEFAULT_TIMEOUT)
+    run(script, DELAYED, semi_sync=SemiSync.DEFAULT_TIMEOUT, node_count=1)
 
 
 def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone() -> None:
@@ -108,7 +108,7 @@ def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone() -> None
         assert cluster.published is r1
         assert (r2.channel.replicates, r2.channel.info.source) == (True, r1.key)
 
-    run(script, f"{THREE} r3@dc3")
+    run(script, f"{THREE} r3@dc3", node_count=1)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -123,7 +123,7 @@ def test_strict_pair_without_its_replica_is_never_writable(flavor: Flavor) -> No
             assert second < 5 or health_of(fleet).verdict == health_pb2.VERDICT_CRITICAL
             await asyncio.sleep(1)
 
-    run(script, "p@dc1 -> r1@dc2", STRICT, flavor)
+    run(script, "p@dc1 -> r1@dc2", STRICT, flavor, node_count=1)
 
 
 @pytest.mark.parametrize("wake_up_s", [0.2, 5])
@@ -142,7 +142,7 @@ def test_lower_durability_releases_a_commit_whose_thread_runs_late(wake_up_s: fl
         assert await fleet.world.until(lambda: first not in primary.waiting_commits, 8)
         primary.wake_up_s = 0
 
-    run(script, "p@dc1 -> r1@dc2", STRICT)
+    run(script, "p@dc1 -> r1@dc2", STRICT, node_count=1)
 
 
 @pytest.mark.parametrize(
@@ -160,7 +160,7 @@ def test_failed_label_query_allows_no_promotion_in_another_site(labels_query: st
         await asyncio.sleep(8)
         assert str(cluster.published) == successor
 
-    run(script, "p@dc1 -> r1@dc2 r2@dc1", "--prevent-cross-data-center", labels_query=labels_query)
+    run(script, "p@dc1 -> r1@dc2 r2@dc1", "--prevent-cross-data-center", labels_query=labels_query, node_count=1)
 
 
 def test_strict_durability_is_not_refused_while_its_reconciliation_reconnects_the_replica() -> None:
@@ -176,4 +176,4 @@ def test_strict_durability_is_not_refused_while_its_reconciliation_reconnects_th
 
         assert {response.plan.refusal_reason for response in await asyncio.gather(*calls)} == {""}
 
-    run(script, "p@dc1 -> r1@dc2", wan_delay_s=0.01)
+    run(script, "p@dc1 -> r1@dc2", wan_delay_s=0.01, node_count=1)

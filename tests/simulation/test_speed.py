@@ -147,4 +147,4 @@ def test_rescue_outlasts_its_timeout_only_if_the_failover_depends_on_it(policy: 
         await outage_s(fleet)
         assert (primary.data.rows <= replica.data.rows) is is_complete
 
-    run(script, "p@dc1 -> r1@dc2", policy, agents=Agents.ALL)
+    run(script, "p@dc1 -> r1@dc2", policy, agents=Agents.ALL, node_count=1)

@@ -45,7 +45,7 @@ def test_a_standby_follows_a_failover_and_replaces_its_own_primary() -> None:
         assert await _has_sources(fleet, {"p": "r1", "s1": "s2", "s2": "r1", "s3": "s2"})
         assert fleet.clusters[0].published is r1
 
-    run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3 s3@dc3)", flavor=Flavor.MARIADB, standby_site="dc3")
+    run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3 s3@dc3)", flavor=Flavor.MARIADB, standby_site="dc3", node_count=1)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -142,7 +142,7 @@ def test_a_lost_region_waits_for_an_operator_and_returns_as_a_standby() -> None:
             await asyncio.sleep(10)
         assert await _has_sources(fleet, IN_DR)
 
-    run(script, REGIONS, standby_site="dc3")
+    run(script, REGIONS, standby_site="dc3", node_count=1)
 
 
 @pytest.mark.quick
@@ -164,4 +164,4 @@ def test_a_standby_leaves_and_joins_again_with_its_name() -> None:
             assert await _has_sources(fleet, {"r1": "p", "s1": "p", "s2": "s1"})
             assert len((await primacy.call(PRIMARIES, primary_pb2.ListPrimariesRequest())).primaries) == 1
 
-    run(script, REGIONS, standby_site="dc3")
+    run(script, REGIONS, standby_site="dc3", node_count=1)

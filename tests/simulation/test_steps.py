@@ -19,7 +19,7 @@ OVERRIDING = Layout("overriding", PAIR, Flavor.MARIADB, privileged_clients=True)
 
 
 def played(layout: Layout, *events: Event, **features: Any) -> Outcome:
-    return play(Scenario(1, layout, events, **features))
+    return play(Scenario(1, layout, events, node_count=1, **features))
 
 
 def has_line(outcome: Outcome, text: str) -> bool:
@@ -41,7 +41,7 @@ def test_a_fence_binds_clients_that_override_tx_read_only() -> None:
     kill = Event(Fault(Action.KILL), 1, 3, 1)
 
     # With some seeds, no client writes while the fence is watched, so that the rejoin lifts it.
-    outcome = played(OVERRIDING, kill, has_stale_clients=True, overriding_s=20, last_pause_s=30, node_count=1)
+    outcome = played(OVERRIDING, kill, has_stale_clients=True, overriding_s=20, last_pause_s=30)
 
     assert not outcome.violations, outcome.report()
     assert outcome.report().count("former_primary of p.dc1") <= 1, outcome.report()

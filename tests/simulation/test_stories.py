@@ -132,7 +132,7 @@ def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> No
         assert (await follow_advice(fleet)).startswith("acknowledge")
         assert cluster.published is not second
 
-    run(script, THREE)
+    run(script, THREE, node_count=1)
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         assert (await follow_advice(fleet)).startswith(advice)
         assert cluster.published is not cluster.members[0]
 
-    run(script, THREE, semi_sync=SemiSync.NO_TIMEOUT)
+    run(script, THREE, semi_sync=SemiSync.NO_TIMEOUT, node_count=1)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -183,7 +183,7 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         assert re.match(r"failover .*: succeeded .* loss .* chosen ", on_one_screen(fleet, summary_lines(failover)))
         assert on_one_screen(fleet, result_lines(failover)).startswith("The failover succeeded")
 
-    run(script, "p@dc1 -> " + " ".join(f"r{number}@dc2" for number in range(1, 10)), flavor=flavor)
+    run(script, "p@dc1 -> " + " ".join(f"r{number}@dc2" for number in range(1, 10)), flavor=flavor, node_count=1)
 
 
 def test_later_write_on_a_replica_is_no_loss_of_the_switchover() -> None:
@@ -201,7 +201,7 @@ def test_later_write_on_a_replica_is_no_loss_of_the_switchover() -> None:
         await asyncio.sleep(10)
         assert "nothing lost." in status(fleet)
 
-    run(script, THREE)
+    run(script, THREE, node_count=1)
 
 
 def test_lost_region_is_told_by_its_former_primary_first() -> None:
@@ -216,7 +216,7 @@ def test_lost_region_is_told_by_its_former_primary_first() -> None:
         assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
         assert "GTIDs" not in str(health_of(fleet))
 
-    run(script, "p@dc1 -> a@dc1 b@dc2 s1@dc3(s2@dc3)", standby_site="dc3")
+    run(script, "p@dc1 -> a@dc1 b@dc2 s1@dc3(s2@dc3)", standby_site="dc3", node_count=1)
 
 
 def test_failed_rejoin_is_told_with_its_error() -> None:
@@ -232,7 +232,7 @@ def test_failed_rejoin_is_told_with_its_error() -> None:
             assert "the rejoin of p.dc1:3306 has failed: attach at" in status(fleet)
         fleet.checker.on_fault()
 
-    run(script, THREE)
+    run(script, THREE, node_count=1)
 
 
 def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
@@ -245,7 +245,7 @@ def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
         fleet.checker.on_fault()
         assert await fleet.workstation.run(f"undrain {replica.key}")
 
-    run(script, THREE, STRICT)
+    run(script, THREE, STRICT, node_count=1)
 
 
 def test_policy_is_set_for_a_cluster_by_its_name() -> None:
@@ -256,7 +256,7 @@ def test_policy_is_set_for_a_cluster_by_its_name() -> None:
         await asyncio.sleep(3)
         assert "shop: writes work on p.dc1. No automatic failover: the mode is advise." in status(fleet)
 
-    run(script, THREE)
+    run(script, THREE, node_count=1)
 
 
 def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
@@ -269,7 +269,7 @@ def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
         assert await follow_advice(fleet) == "replication start r2.dc3:3306"
         assert status(fleet).startswith("healthy")
 
-    run(script, THREE)
+    run(script, THREE, node_count=1)
 
 
 @pytest.mark.parametrize("command", ["rule set db1:3306 must_not", "policy set shop --observers N --reason x", "mend"])

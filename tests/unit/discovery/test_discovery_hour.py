@@ -8,6 +8,8 @@ import socket
 import threading
 from pathlib import Path
 
+import pytest
+
 from services.discovery.core.model import ProbeFailure
 from services.discovery.core.schedule import Pool
 from services.discovery.probe.prober import PymysqlProber
@@ -35,6 +37,7 @@ def probe_threads() -> set[str]:
     return {thread.name for thread in threading.enumerate() if thread.name.startswith("probe-")}
 
 
+@pytest.mark.slow
 async def test_polls_of_an_hour_leave_no_thread_and_no_descriptor() -> None:
     earlier, prober = probe_threads(), PymysqlProber(CONNECTION, SIZES, SteadyClock(), Signals())
     with socket.create_server(("127.0.0.1", 0)) as gone:
@@ -55,6 +58,7 @@ async def test_polls_of_an_hour_leave_no_thread_and_no_descriptor() -> None:
         await prober.close()
 
 
+@pytest.mark.slow
 def test_watch_of_an_hour_leaves_no_task() -> None:
     async def scenario() -> None:
         fleet = (instance("p"), instance("r1", "p"), instance("r2", "p"), instance("alone"))

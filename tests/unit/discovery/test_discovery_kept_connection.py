@@ -151,6 +151,7 @@ async def test_answer_that_is_slow_and_shorter_than_the_last_one_is_read_when_it
         assert server.connections == 1
 
 
+@pytest.mark.slow
 async def test_servers_that_hang_all_at_once_hold_up_nobody(prober: PymysqlProber) -> None:
     answers = Server()
     with ExitStack() as servers:

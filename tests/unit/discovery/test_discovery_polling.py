@@ -203,6 +203,7 @@ class _Unhurried(ScriptedProber):
         return ProbeResult(key, depth, self.answers[key], now_ns, now_ns + 1, self.clock.utc_now())
 
 
+@pytest.mark.slow
 def test_overloaded_node_delays_replicas_but_no_primary() -> None:
     """Thousands of simultaneous probes would delay every event, above all the signs of a failure."""
 

@@ -99,6 +99,7 @@ class _Disobedient(_Replica):
         return rows
 
 
+@pytest.mark.slow
 async def test_failover_ends_whatever_dozens_of_replicas_do() -> None:
     with ExitStack() as stack:
         dead = stack.enter_context(socket.socket())

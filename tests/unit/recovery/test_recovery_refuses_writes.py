@@ -68,6 +68,7 @@ async def test_promotion_fails_in_a_known_state(answers: Callable[[str], Answer]
 
 
 @pytest.mark.parametrize(("last", "unpromoted"), [(SetSemiSync(source=True), True), (SetReadOnly(False), False)])
+@pytest.mark.slow
 async def test_server_that_hangs_is_unpromoted_only_before_writes_are_enabled(
     last: Operation, unpromoted: bool
 ) -> None:

@@ -8,6 +8,8 @@ import time
 from datetime import timedelta
 from typing import Final
 
+import pytest
+
 from services.recovery.core.model.recovery import Record
 from services.shared.registry.items import Scope
 from tests.support.eventually import eventually
@@ -40,6 +42,7 @@ class LongestTurn:
             self.seconds = max(self.seconds, time.thread_time() - before)
 
 
+@pytest.mark.slow
 async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
     healthy = LargeFleet.of(SERVERS)
     lost = healthy.without(1)
