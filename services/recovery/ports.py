@@ -13,6 +13,7 @@ from services.recovery.core.agents import LogOffer
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
+from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
@@ -239,6 +240,9 @@ class Executor(Protocol):
 
     async def privileged_clients(self, instance: Instance) -> Collection[str]:
         """Return the connected clients that MariaDB's `read_only` does not bind, as `user@host`; none if not known."""
+
+    async def uncloned_tables(self, instance: Instance) -> Mapping[Table, str]:
+        """Return the tables of applications that are not InnoDB tables, with their engines; none if not known."""
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
         """Keep a session open at each of these servers and close all others; changes nothing and returns at once.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from datetime import timedelta
 from typing import Any, Final
@@ -11,12 +11,14 @@ from typing import Any, Final
 from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.inventory import Effect, TableChange
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.simulation.copies import Witness
 from tests.simulation.processes import Process
@@ -86,6 +88,13 @@ class _ModelAdapter:
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         return None
+
+    def table_changes(
+        self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]
+    ) -> Generator[TableChange]:
+        """Every transaction of the model inserts into its only table."""
+        if since.executed_gtid_set != until.executed_gtid_set:
+            yield TableChange(Effect.FILLS, "", "")
 
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
         return Export(key, primary)

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 from services.discovery.core.observe import observe
 from services.recovery.core import operations as op
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
@@ -505,6 +506,12 @@ class ModelSession(port.Session):
 
     def any_table(self, within: timedelta) -> str:
         return "app.writes" if self._look(lambda server: bool(server.data.rows)) else ""
+
+    def table_engines(self, *, with_innodb: bool = True) -> dict[Table, str]:
+        return self._look(lambda _: {Table("app", "writes"): "InnoDB"} if with_innodb else {})
+
+    def have_rows(self, tables: Sequence[Table]) -> dict[Table, bool]:
+        return self._look(lambda server: dict.fromkeys(tables, bool(server.data.rows)))
 
     def clone_history(self) -> port.CloneHistory:
         copies = self._look(lambda server: list(server.copies))

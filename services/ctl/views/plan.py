@@ -123,7 +123,8 @@ def data_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
     return [
         line(strong(step_word(step)), f" {_where(step)}: {step.outcome}")
         for step in steps
-        if step.kind in (recovery_pb2.STEP_KIND_EXPORT, recovery_pb2.STEP_KIND_COPY) and step.outcome
+        if step.kind in (recovery_pb2.STEP_KIND_EXPORT, recovery_pb2.STEP_KIND_COPY, recovery_pb2.STEP_KIND_COMPARE)
+        and step.outcome
     ]
 
 
@@ -222,6 +223,8 @@ _LONG_STEPS: Final = frozenset(
         recovery_pb2.STEP_KIND_DRAIN,
         recovery_pb2.STEP_KIND_EXPORT,
         recovery_pb2.STEP_KIND_COPY,
+        recovery_pb2.STEP_KIND_INVENTORY,
+        recovery_pb2.STEP_KIND_COMPARE,
         recovery_pb2.STEP_KIND_HOOK,
         recovery_pb2.STEP_KIND_CHANGE,
     )

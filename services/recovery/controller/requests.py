@@ -31,6 +31,7 @@ from services.recovery.core.cluster.directory import primary_to_replace, why_sup
 from services.recovery.core.cluster.standbys import successor_in
 from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.inventory import why_not_cloned
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -52,6 +53,7 @@ from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.operations import Clone
 from services.recovery.core.procedures.changes.context import ChangeContext, affected
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
@@ -245,7 +247,13 @@ class Requests:
         primary = self._state.primaries.get(cluster_id)
         situation = await self._refresh(self._instance(instance))
         situation = replace(situation, kind=RecoveryKind.REBUILD, primary_donor=primary_donor)
-        return await self._plan_attachment(situation, primary.endpoint if primary else None)
+        plan = await self._plan_attachment(situation, primary.endpoint if primary else None)
+        for step in plan.steps if plan.refusal is None else ():
+            if step.source is not None and step.operations_of(Clone):
+                tables = await self._node.executor.uncloned_tables(self._instance(step.source))
+                if reason := why_not_cloned(tables, self._state.snapshot.scope_argument(cluster_id)):
+                    return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
+        return plan
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from services.recovery.core.agents import LogOffer
 from services.recovery.core.hooks import HookCall
+from services.recovery.core.inventory import Inventory
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import PromotionPosition, Recovery
 from services.recovery.core.model.step import Step, StepState
@@ -117,6 +118,17 @@ class AttachCommand(Command):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CompareCommand(Command):
+    """COMPARE: check the tables of a copy against those of the step's source.
+
+    Attributes:
+        donor: Its tables before the copy; None: a former leader has read them, so they are read again.
+    """
+
+    donor: Inventory | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyCommand(Command):
     """VERIFY: read servers again. The command's instance is the new primary, and must be writable.
 
@@ -173,6 +185,13 @@ class GuardResult(StepResult):
     @classmethod
     def of(cls, step: Step, refusal: PlanRefusal, objection: str) -> GuardResult:
         return cls(step.number, StepState.FAILED, error=objection, refusal=refusal)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InventoryResult(StepResult):
+    """Result of INVENTORY."""
+
+    inventory: Inventory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

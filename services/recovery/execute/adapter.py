@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from datetime import timedelta
 from typing import Any, Protocol
 
+from services.recovery.core.inventory import TableChange
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.exclusive_resource import Lock
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
@@ -55,6 +57,15 @@ class Adapter(Protocol):
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         """Return whether some transactions in a server's binary log change data, or raise `ExportFailed`."""
+
+    def table_changes(
+        self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]
+    ) -> Generator[TableChange]:
+        """Yield the changes that `until` has and `since` lacks, from a server's binary log, or raise `ExportFailed`.
+
+        Args:
+            go_on: Called for each event; it may raise an exception to end the reading.
+        """
 
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
         """Write the errant transactions of a server to files, or raise `ExportFailed`; `show` gets the progress."""

@@ -29,10 +29,11 @@ from services.recovery.core.commands import (
     VerifyCommand,
 )
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.step import OF_DATA, RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.positions import by_position
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.situation import unreadable
@@ -96,6 +97,8 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.MAKE_WRITABLE: make_writable,
     StepKind.DETACH: detach,
     StepKind.ATTACH: attach,
+    StepKind.INVENTORY: rebuild.take_inventory,
+    StepKind.COMPARE: rebuild.compare,
     StepKind.PREPARE: rebuild.prepare,
     StepKind.EXPORT: rebuild.export,
     StepKind.COPY: rebuild.clone,
@@ -136,7 +139,7 @@ class StepExecutor:
         self._fences = adapter.threads("fences", settings.fence_threads, started=settings.fence_threads)
         self._hung = adapter.threads("hung", _HUNG_THREADS)
         self._clones = adapter.threads("clones", _CLONE_THREADS)
-        self._pools = {StepKind.FENCE: self._fences, StepKind.EXPORT: self._clones, StepKind.COPY: self._clones}
+        self._pools = {StepKind.FENCE: self._fences, **dict.fromkeys(OF_DATA, self._clones)}
         self._slots: dict[InstanceKey, SessionSlot] = {}
         self._idle = IdleSessions(adapter.session, adapter.threads("idle", _IDLE_THREADS))
         self._waiting: list[Session] = []
@@ -385,6 +388,9 @@ class StepExecutor:
 
     async def software(self, instance: Instance) -> Software | None:
         return await self._ask(instance, lambda session: session.read_software(), otherwise=None)
+
+    async def uncloned_tables(self, instance: Instance) -> dict[Table, str]:
+        return await self._ask(instance, lambda session: session.table_engines(with_innodb=False), otherwise={})
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:

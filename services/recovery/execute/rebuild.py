@@ -1,19 +1,29 @@
-"""The steps of a rebuild on one server: checks and plugins, the export, the clone. Run in a thread, under the lease."""
+"""The steps of a rebuild on one server: checks, the export, the clone, the comparison. Run in a thread."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.commands import AttachCommand, StepResult
+from services.recovery.core.commands import AttachCommand, CompareCommand, InventoryResult, StepResult
+from services.recovery.core.inventory import (
+    Inventory,
+    differences,
+    listed,
+    stores_rows,
+    unexplained,
+    volatile_tables,
+    why_not_cloned,
+)
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.rejoin import channel_to_copy
+from services.recovery.execute.session import Session
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
@@ -28,6 +38,54 @@ _LONGEST_SILENCE_S: Final = 30.0
 _LONGEST_RESTART_S: Final = 600.0
 """The first start applies the redo log that the donor has written during the copy."""
 _POLL_S: Final = 0.5
+_TABLES_AT_ONCE: Final = 200
+_LOCK_WAIT: Final = timedelta(seconds=1)
+"""A table that stays locked for longer is compared only by its name and its engine."""
+
+
+def take_inventory(work: AnyWork) -> StepResult:
+    """List the tables of a donor."""
+    inventory = _inventory(work, work.session)
+    return InventoryResult(work.number, StepState.DONE, f"tables: {len(inventory.engines)}", inventory=inventory)
+
+
+def _inventory(work: AnyWork, session: Session) -> Inventory:
+    session.limit_lock_waits(_LOCK_WAIT)
+    before, engines, has_rows = session.read_server(Instance(session.key)), session.table_engines(), {}
+    tables = [table for table, engine in engines.items() if stores_rows(engine)]
+    for start in range(0, len(tables), _TABLES_AT_ONCE):
+        work.guard.wait_on()
+        work.session.progress = f"read {start} of {len(tables)} tables on {session.key}"
+        has_rows |= session.have_rows(tables[start : start + _TABLES_AT_ONCE])
+    return Inventory(engines, has_rows, before, session.read_server(Instance(session.key)))
+
+
+def compare(work: Work[CompareCommand]) -> StepResult:
+    """Fail if the tables of a copy differ from its donor's in a way that no transaction between the two explains."""
+    command, donor = work.command, work.command.donor
+    assert command.step.source is not None
+    if donor is None:
+        with work.reader(command.step.source) as session:
+            donor = _inventory(work, session)
+    copy, step = _inventory(work, work.session), command.recovery.begun_copy
+    scope = work.session.servers().scope_argument(command.recovery.cluster_id)
+    if step is not None and not step.subject and (reason := why_not_cloned(copy.engines, scope)):
+        return work.failed(reason)  # They were created during the clone.
+
+    faults, doubt = differences(copy, donor), ""
+    work.session.progress = f"reading the binary log of {command.successor}"
+    for since, until, are_newer in ((donor.before, copy.after, True), (copy.before, donor.after, False)):
+        try:
+            with closing(work.adapter.table_changes(command.successor, since, until, work.guard.wait_on)) as changes:
+                faults = unexplained(faults, changes, are_newer=are_newer)
+        except ExportFailed as error:
+            doubt = f" (the transactions between the two could not be read: {error})"
+    if faults:
+        listing = listed([fault.text for fault in faults])
+        return work.failed(f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}")
+    volatile = volatile_tables(copy.engines)
+    note = f"; MEMORY tables were not compared, and a restart empties them: {listed(volatile)}" if volatile else ""
+    return work.done(f"it has the tables of {command.step.source}{note}")
 
 
 def prepare(work: Work[AttachCommand]) -> StepResult:

@@ -25,6 +25,7 @@ from datetime import timedelta
 from typing import Final, NamedTuple, Self, TypeVar
 
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
+from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.software import Software
@@ -690,6 +691,14 @@ class Session(ABC):
     @abstractmethod
     def any_table(self, within: timedelta) -> str:
         """Return the name of a table of applications; empty if it has none."""
+
+    @abstractmethod
+    def table_engines(self, *, with_innodb: bool = True) -> dict[Table, str]:
+        """Return the engine of each table of applications."""
+
+    @abstractmethod
+    def have_rows(self, tables: Sequence[Table]) -> dict[Table, bool]:
+        """Return whether some tables have rows, in one round trip; those that cannot be read are left out."""
 
     @abstractmethod
     def clone_history(self) -> CloneHistory:

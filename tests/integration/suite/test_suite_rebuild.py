@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import itertools
 import re
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -21,6 +23,7 @@ from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.lab.replication import has_received_all, is_replicating
+from tests.support.operator import Operator
 from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.recovery.lab_world import insert, is_writable, rows
 from tests.support.suite import Suite
@@ -62,8 +65,14 @@ async def has_rows(server: LabInstance, *numbers: int) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def managed(fleet: Fleet, directory: Path, *others: LabInstance, withheld: str = "") -> AsyncIterator[Suite]:
-    """Run a node; MySQL has the accounts of `primacy init`, and `withheld` is then run on the primary."""
+async def managed(
+    fleet: Fleet, directory: Path, *others: LabInstance, withheld: str = "", damage: Sequence[str] = ()
+) -> AsyncIterator[Suite]:
+    """Run a node; MySQL has the accounts of `primacy init`, and `withheld` is then run on the primary.
+
+    Args:
+        damage: MariaDB: statements that the rebuild hook runs on its copy, without logging them.
+    """
     servers, credentials = {server.endpoint: server for server in (*fleet, *others)}, fleet.credentials
     settings = {
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": credentials.replication.user,
@@ -72,7 +81,12 @@ async def managed(fleet: Fleet, directory: Path, *others: LabInstance, withheld:
 
     def host_at(endpoint: str) -> DatabaseHost:
         server = servers[endpoint]
-        return DatabaseHost(server.data, credentials.root, server.shutdown, partial(server.start, "--read-only"))
+
+        async def start_copy() -> None:
+            await server.start("--read-only")
+            await server.execute("SET sql_log_bin = 0", *damage)
+
+        return DatabaseHost(server.data, credentials.root, server.shutdown, start_copy)
 
     async with contextlib.AsyncExitStack() as stack:
         if fleet.primary.flavor is Flavor.MARIADB:
@@ -306,3 +320,91 @@ async def test_withheld_privileges_are_reported_before_anything_is_changed(tmp_p
             assert "its data is unchanged" in await error_of_rebuild()
             await insert(p, 2)
             await eventually(lambda: has_rows(r, 1, 2), within=60, message=suite.logs)
+
+
+@contextlib.asynccontextmanager
+async def changing_tables(primary: LabInstance) -> AsyncIterator[None]:
+    """Keep creating, filling, emptying and dropping tables, and appending to `app.ledger`."""
+
+    async def change() -> None:
+        for number in itertools.count(10):
+            await primary.execute(
+                f"CREATE TABLE app.`day {number}` (id INT PRIMARY KEY)",
+                f"DROP TABLE IF EXISTS app.`day {number - 3}`",
+                f"INSERT INTO app.ledger VALUES ({number})",
+                f"INSERT INTO app.queue{number % 2} VALUES ({number})",
+                f"DELETE FROM app.queue{1 - number % 2}",
+                "DO SLEEP(0.3)",
+            )
+
+    await primary.execute(*(f"CREATE TABLE app.{name} (id INT PRIMARY KEY)" for name in ("ledger", "queue0", "queue1")))
+    await primary.execute("INSERT INTO app.ledger VALUES (1)")
+    changing = asyncio.create_task(change())
+    try:
+        yield
+        assert not changing.done(), changing.exception()
+    finally:
+        changing.cancel()
+
+
+@pytest.mark.mysql
+async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: Path) -> None:
+    engines = ("MyISAM", "CSV", "ARCHIVE", "MEMORY")
+    async with Lab() as lab:
+        (p, r, donor) = fleet = await lab.deploy("p -> r donor")
+        for engine in (*engines, "BLACKHOLE"):
+            table = f"app.in_{engine.lower()}"
+            await p.execute(f"CREATE TABLE {table} (id INT NOT NULL) ENGINE={engine}", f"INSERT {table} VALUES (7)")
+        async with managed(fleet, tmp_path) as suite:
+            operator = Operator(suite, fleet)
+            for command in ("rebuild {r}", "rebuild {r} --plan"):
+                refusal = " ".join((await operator.run(command, code=1)).split())
+                assert all(f"app.in_{engine.lower()} ({engine})" in refusal for engine in engines), refusal
+                assert "--rebuild-by-hook" in refusal
+                assert "blackhole" not in refusal
+
+            async def is_announced() -> bool:
+                return "app.in_myisam" in await operator.run("status", code=None)
+
+            await eventually(is_announced, within=30)
+            await suite.set_policy(rebuild_automatically=True)
+            await r.execute("STOP REPLICA", "SET GLOBAL super_read_only = OFF", "CREATE DATABASE errant")
+            await r.execute("SET GLOBAL super_read_only = ON", "RESET REPLICA ALL")
+            await operator.run("rejoin {r}", code=1)
+            automatic = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
+            assert "app.in_myisam" in automatic.error
+            assert await r.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
+
+            async with supervised(r), changing_tables(p):
+                await p.execute(*(f"ALTER TABLE app.in_{engine.lower()} ENGINE=InnoDB" for engine in engines))
+                await operator.await_roles("{p}", {"p": "primary", "r": "replica", donor.name: "replica"})
+            assert await r.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
+
+
+@pytest.mark.mariadb
+async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_path: Path) -> None:
+    damage = ["TRUNCATE app.ledger", "DROP TABLE app.`o'dd\\``%`", "ALTER TABLE app.old ENGINE=Aria"]
+    async with Lab() as lab:
+        (p, r) = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+        await p.execute(
+            "CREATE TABLE app.`o'dd\\``%` (id INT)",
+            "CREATE TABLE app.old ENGINE=MyISAM SELECT 1 AS id",
+            "CREATE TABLE app.cache ENGINE=MEMORY SELECT 1 AS id",
+        )
+        async with managed(fleet, tmp_path, damage=damage) as suite, changing_tables(p):
+            operator = Operator(suite, fleet)
+            await operator.run("rebuild {r}", code=1)
+            error = (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
+            faults = "app.ledger is empty, app.o'dd\\`% is missing, app.old has the engine Aria instead of MyISAM"
+            assert f"stays detached: {faults};" in error
+            await operator.await_roles("{p}", {"p": "primary", "r": "copying"})
+            assert not await r.query("SHOW ALL SLAVES STATUS")
+            for command in ("rejoin {r}", "switchover {p} --to {r}", "adopt {r} --accept-loss"):
+                await operator.run(command, code=1)
+            assert (await suite.node(1).health()).clusters[0].verdict != health_pb2.VERDICT_HEALTHY
+
+            damage.clear()
+            await start(suite, f"rebuild {r.endpoint}")
+            steps = (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps
+            assert any(step.kind == pb.STEP_KIND_COMPARE and "app.cache" in step.outcome for step in steps)
+            await operator.await_roles("{p}", {"p": "primary", "r": "replica"})

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import StepKind
@@ -75,6 +76,9 @@ class FakeExecutor:
 
     async def software(self, instance: Instance) -> Software:
         return Software()
+
+    async def uncloned_tables(self, instance: Instance) -> dict[Table, str]:
+        return {}
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Return nothing."""

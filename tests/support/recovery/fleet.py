@@ -122,7 +122,7 @@ class FakeFleet:
             case StepKind.COPY:
                 self._change(key, executed_gtid_set=self.servers[command.successor].executed_gtid_set)
                 return StepResult(number, StepState.DONE)
-            case StepKind.LOCK_OUT | StepKind.PREPARE | StepKind.EXPORT:
+            case StepKind.LOCK_OUT | StepKind.INVENTORY | StepKind.PREPARE | StepKind.EXPORT | StepKind.COMPARE:
                 return StepResult(number, StepState.DONE)
             case StepKind.RECONNECT:
                 self._thread(key, io_state=ThreadState.CONNECTING)

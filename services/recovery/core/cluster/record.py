@@ -85,11 +85,12 @@ def _role_after_step(before: Role, step: Step, recovery: Recovery) -> Role | Non
         case StepKind.PROMOTE, StepState.FAILED | StepState.SKIPPED if step.instance not in recovery.maybe_promoted:
             return Role.LEFT
         case StepKind.DETACH, StepState.RUNNING if recovery.kind.attaches and before is Role.REPLICA:
+            copy = recovery.begun_copy
+            return Role.LEFT if copy is None or step.number < copy.number else None
+        case StepKind.COMPARE, StepState.DONE:
             return Role.LEFT
-        case StepKind.COPY, StepState.RUNNING:
+        case (StepKind.COPY, StepState.RUNNING | StepState.DONE) | (StepKind.COMPARE, _):
             return Role.COPYING
-        case StepKind.COPY, StepState.DONE:
-            return Role.LEFT
         case StepKind.COPY, StepState.SKIPPED if recovery.begun_copy is None:
             return before if before in REPLACED else Role.LEFT
     return None

@@ -24,6 +24,7 @@ from services.recovery.core.commands import (
     ApplierCommand,
     AttachCommand,
     Command,
+    CompareCommand,
     FenceCommand,
     FenceResult,
     FreezeCommand,
@@ -52,7 +53,7 @@ from services.recovery.core.hooks import (
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.step import OF_DATA, RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import StopReplica, dialect_of
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes.procedure import change_topology
@@ -296,8 +297,7 @@ class RecoveryMachine:
         steps = (
             command.step
             for command in self._running.values()
-            if isinstance(command, ApplierCommand | RescueCommand)
-            or command.step.kind in (StepKind.EXPORT, StepKind.COPY)
+            if isinstance(command, ApplierCommand | RescueCommand) or command.step.kind in OF_DATA
         )
         shown = [
             replace(step, outcome=progress)
@@ -510,6 +510,8 @@ class RecoveryMachine:
                 )
                 channel = remembered_channel(run.policy.remembered)
                 return AttachCommand(step, recovery, server, replicas=others, remembered=channel)
+            case StepKind.COMPARE:
+                return CompareCommand(step, recovery, server, donor=batch.inventory)
             case StepKind.VERIFY:
                 return VerifyCommand(
                     step, recovery, server, followers=tuple(map(run.server, batch.followers)), former=batch.former

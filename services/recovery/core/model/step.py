@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from services.recovery.core.operations import (
     DEFAULT_DIALECT,
@@ -47,9 +47,11 @@ class StepKind(enum.Enum):
     PUBLISH = "publish"
     REPOINT = "repoint"
     ATTACH = "attach"
+    INVENTORY = "inventory"
     PREPARE = "prepare"
     EXPORT = "export"
     COPY = "copy"
+    COMPARE = "compare"
     RESTORE = "restore"
     DETACH = "detach"
     VERIFY = "verify"
@@ -58,6 +60,10 @@ class StepKind(enum.Enum):
     CHANGE = "change"
     UNDO = "undo"
     RECONNECT = "reconnect"
+
+
+OF_DATA: Final = (StepKind.INVENTORY, StepKind.EXPORT, StepKind.COPY, StepKind.COMPARE)
+"""The steps of a rebuild whose duration grows with the data."""
 
 
 class StepState(enum.Enum):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
-from services.recovery.core.commands import FenceResult, GuardResult
+from services.recovery.core.commands import FenceResult, GuardResult, StepResult
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.operations import SetReadOnly, dialect_of
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
@@ -46,8 +47,10 @@ def fence_and_compare(run: Run) -> Procedure[None]:
     run.update(loss=loss, extra=extra)
 
 
-def require(step: Step) -> Procedure[None]:
-    result = yield from execute(step)
+def require(step: Step, **details: Any) -> Procedure[StepResult]:
+    """Run a step like `execute`, and raise `Abort` unless it succeeds."""
+    result = yield from execute(step, **details)
     if not result.done:
         refusal = result.refusal if isinstance(result, GuardResult) else None
         raise Abort(f"{step.kind.value} at {step.instance}: {result.error}", refusal)
+    return result

@@ -6,6 +6,8 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core import sequences
+from services.recovery.core.commands import InventoryResult
+from services.recovery.core.inventory import Inventory, why_not_cloned
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.operations import InstallPlugin, dialect_of
@@ -34,9 +36,10 @@ def rebuild(run: Run) -> Procedure[None]:
     """Replace the data of a server with a copy, and attach it. Nothing is deleted before the export has succeeded."""
     server = run.recovery.failed
     try:
-        if not run.is_done(StepKind.COPY):
-            yield from _export_and_copy(run)
+        inventory = None if run.is_done(StepKind.COPY) else (yield from _export_and_copy(run))
         yield from fence(run)
+        if not run.is_done(StepKind.COMPARE):
+            yield from _compare(run, inventory)
         yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
         if errant := _errant(run) or written_as_replica(run.old_primary, run.successor):
             clients = f"if privileged clients write to {server}, stop them first"
@@ -53,10 +56,16 @@ def _plan_of(run: Run) -> Plan:
     return plan_rebuild(run.situation(target=run.recovery.successor, rebuild_hook=run.rebuild_hook))
 
 
-def _export_and_copy(run: Run) -> Procedure[None]:
+def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
+    """Replace the data, and return the tables that the donor had before; None in a dry run."""
     if _plan_of(run).refusal is PlanRefusal.QUARANTINED:  # Its relay log may be newer than the primary's reading.
         yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
     *preparations, copy = run.decide(_plan_of(run)).steps
+    listing = yield from require(Step(0, StepKind.INVENTORY, copy.source))
+    inventory = listing.inventory if isinstance(listing, InventoryResult) else None
+    scope = run.snapshot.scope_argument(run.recovery.cluster_id)
+    if inventory is not None and not copy.subject and (reason := why_not_cloned(inventory.engines, scope)):
+        run.decide(refused(run.situation(), (), PlanRefusal.NOT_SUPPORTED, reason))
     for step in preparations:
         yield from require(step)
 
@@ -66,9 +75,7 @@ def _export_and_copy(run: Run) -> Procedure[None]:
     if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
         yield from require(Step(0, StepKind.EXPORT, run.recovery.failed))
 
-    # Without a channel it is no candidate of a failover, and acknowledges nothing that the copy would delete.
-    if operations := sequences.remove_channels(run.old_primary):
-        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
+    yield from _detach(run)
     yield from fence(run)
     yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
     if (errant := _errant(run)) and errant != exported:
@@ -76,6 +83,23 @@ def _export_and_copy(run: Run) -> Procedure[None]:
             f"its errant transactions have changed during the export; `primacy rebuild {copy.instance}` repeats it"
         )
     yield from require(copy)
+    return inventory
+
+
+def _compare(run: Run, inventory: Inventory | None) -> Procedure[None]:
+    """Check the tables of a copy. It may have the channel of its donor, which a faulty one must not keep."""
+    copy = run.recovery.begun_copy
+    assert copy is not None
+    if run.old_primary.channels:
+        yield from _detach(run)
+        yield from fence(run)
+    yield from require(Step(0, StepKind.COMPARE, run.recovery.failed, source=copy.source), inventory=inventory)
+
+
+def _detach(run: Run) -> Procedure[None]:
+    """Remove the channels of the server: it is then no candidate of a failover, and acknowledges nothing."""
+    if operations := sequences.remove_channels(run.old_primary):
+        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
 
 
 def _errant(run: Run) -> GtidSet | None:

@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from services.recovery.core.commands import GuardResult, RescueResult, StepResult
+from services.recovery.core.inventory import Inventory
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
@@ -40,6 +41,7 @@ class Together:
         kills: FENCE: the agent may kill the process of the failed primary.
         followers: VERIFY: the servers that should replicate.
         former: VERIFY: an old primary that has no source.
+        inventory: COMPARE: the tables of the donor before the copy.
     """
 
     steps: Sequence[Step]
@@ -52,6 +54,7 @@ class Together:
     kills: bool = False
     followers: Sequence[InstanceKey] = ()
     former: Instance | None = None
+    inventory: Inventory | None = None
 
 
 Procedure = Generator[Together, Sequence[StepResult], T]

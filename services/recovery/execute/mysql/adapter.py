@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
+from services.recovery.core.inventory import TableChange
 from services.recovery.execute.executor import StepExecutor
-from services.recovery.execute.mysql import queries
+from services.recovery.execute.mysql import queries, tables
 from services.recovery.execute.mysql.connection import SqlSession, end_statement
 from services.recovery.execute.mysql.hosts import answered_attempt
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export, export_to_directory
+from services.recovery.export.table_changes import table_changes
 from services.recovery.export.transactions import changes_data
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.exclusive_resource import Lock
 from services.shared.runtime.logs import TaskThreads
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _SIDE_BUDGET: Final = timedelta(milliseconds=200)
@@ -74,6 +77,8 @@ class MysqlSession(SqlSession):
     why_cannot_receive = queries.why_cannot_receive
     why_cannot_donate = queries.why_cannot_donate
     any_table = queries.any_table
+    table_engines = tables.table_engines
+    have_rows = tables.have_rows
     clone_history = queries.clone_history
     clone_progress = queries.clone_progress
 
@@ -116,10 +121,17 @@ class MysqlAdapter:
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         return changes_data(key, gtid_set, self._settings.connection)
 
+    def table_changes(
+        self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]
+    ) -> Generator[TableChange]:
+        return table_changes(key, since, until, self._export_connection, go_on)
+
+    @property
+    def _export_connection(self) -> ConnectionSettings:
+        return replace(self._settings.connection, connect_timeout=self._settings.limits.replica)
+
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
-        settings = self._settings
-        connection = replace(settings.connection, connect_timeout=settings.limits.replica)
-        return export_to_directory(key, primary, connection, settings.export_dir, show)
+        return export_to_directory(key, primary, self._export_connection, self._settings.export_dir, show)
 
 
 class MysqlExecutor(StepExecutor):

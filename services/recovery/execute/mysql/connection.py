@@ -114,15 +114,20 @@ class SqlSession(Session):
             return rows_of([self._answers.pop(statement) for statement in statements])
         return self._reading(lambda timeout: rows_of(self._round_trip(statements, timeout)), within)
 
-    def read_ahead(self, *readings: Ahead) -> None:
-        def read(timeout: timedelta) -> None:
-            statements = self._statements_of(readings)
+    def answers(self, statements: Sequence[str], within: timedelta) -> list[Answer]:
+        """Run reading statements in one round trip, also those after a refusal; return the rows or refusal of each."""
+
+        def read(timeout: timedelta) -> list[Answer]:
             answers = self._round_trip(statements, timeout)
             if not self.is_open:
                 rows_of(answers[-1:])
-            self._answers = dict(zip(statements, answers, strict=True))
+            return answers
 
-        self._reading(read)
+        return self._reading(read, within)
+
+    def read_ahead(self, *readings: Ahead) -> None:
+        statements = self._statements_of(readings)
+        self._answers = dict(zip(statements, self.answers(statements, READ_TIMEOUT), strict=True))
 
     def discard_answers(self) -> None:
         self._answers = {}

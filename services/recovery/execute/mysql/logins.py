@@ -24,6 +24,7 @@ from services.recovery.core.health.readiness import (
     startup_problem,
     upstream_password_unusable,
 )
+from services.recovery.core.inventory import why_not_cloned
 from services.recovery.core.operations import ExpectPassword
 from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.procedures.upstream import password_checks
@@ -107,7 +108,7 @@ class LoginChecks:
 
     @property
     def rebuild_obstacles(self) -> dict[str, str]:
-        """The first privilege that a rebuild would lack, with the remedy, for each cluster that has one."""
+        """The first reason why a clone would fail, with the remedy, for each cluster that has one."""
         return {
             cluster_id: obstacle
             for cluster_id, logins in self._clusters.items()
@@ -236,6 +237,7 @@ class LoginChecks:
                 obstacle = ""
                 if is_cloned(session.dialect, policy):
                     obstacle = session.why_cannot_receive() or session.why_cannot_donate()
+                    obstacle = obstacle or (_why_tables_not_cloned(session, server) if server.leads else "")
                 return _Login([ReplicationUser.of(row) for row in rows], obstacle)
         except KeyRefused:
             return key_changed(self._node.name, server.key)
@@ -248,6 +250,16 @@ class LoginChecks:
             OSError,
         ) as error:  # One server must not end the checks of the others.
             return login_failed(self._node.name, server.key, f"{type(error).__name__}: {error}")
+
+
+def _why_tables_not_cloned(session: MysqlSession, server: Instance) -> str:
+    """Return `why_not_cloned`; empty if the server has too many tables to list them within the time of a login."""
+    try:
+        session.query("SET SESSION max_execution_time = 1000")
+        tables = session.table_engines(with_innodb=False)
+    except MysqlError:
+        return ""
+    return why_not_cloned(tables, session.servers().scope_argument(server.cluster_id))
 
 
 def _accounts_of(server: Instance) -> object:

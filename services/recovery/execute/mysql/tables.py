@@ -1,0 +1,44 @@
+"""The readings of a `Session` about the tables of applications, as SQL. A server may have hundreds of thousands."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.inventory import Table
+from services.recovery.execute.mysql.connection import SqlSession
+from services.shared.mysql.dialect import identifier, literal
+from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.results import MOST_ROWS, Row
+
+_TIMEOUT: Final = timedelta(minutes=1)
+_TABLES: Final = (
+    "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE AS engine,"
+    " HEX(CONCAT(TABLE_SCHEMA, CHAR(0 USING utf8), TABLE_NAME)) AS place FROM information_schema.tables"
+    " WHERE TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
+    " AND TABLE_TYPE NOT IN ('VIEW', 'TEMPORARY') {condition} HAVING place > {after} ORDER BY place LIMIT {limit}"
+)
+"""Uses only columns for which no table is opened. Pages follow a key: DDL between them would shift an offset."""
+
+
+def table_engines(session: SqlSession, *, with_innodb: bool = True) -> dict[Table, str]:
+    rows = _rows(session, "" if with_innodb else "AND ENGINE <> 'InnoDB'")
+    return {Table(str(row["db"]), str(row["name"])): str(row["engine"] or "unknown") for row in rows}
+
+
+def _rows(session: SqlSession, condition: str) -> Iterator[Row]:
+    after = ""
+    while True:
+        select = _TABLES.format(condition=condition, after=literal(after), limit=MOST_ROWS)
+        (page,) = session.query(select, within=_TIMEOUT)
+        yield from page
+        if len(page) < MOST_ROWS or str(page[-1]["place"]) <= after:
+            return
+        after = str(page[-1]["place"])
+
+
+def have_rows(session: SqlSession, tables: Sequence[Table]) -> dict[Table, bool]:
+    probes = [f"SELECT 1 FROM {'.'.join(map(identifier, table))} LIMIT 1" for table in tables]  # noqa: S608
+    answers = zip(tables, session.answers(probes, _TIMEOUT), strict=True)
+    return {table: bool(rows) for table, rows in answers if not isinstance(rows, MysqlError)}
