@@ -33,10 +33,11 @@ EXIT_CODES: Final = (
 
 
 class CtlError(Exception):
-    """A command cannot continue."""
+    """A command cannot continue; `reason` is that of a service's refusal, else empty."""
 
-    def __init__(self, message: str, exit_code: Exit) -> None:
+    def __init__(self, message: str, exit_code: Exit, reason: str = "") -> None:
         super().__init__(message)
+        self.reason = reason
         self.exit_code = exit_code
 
 
@@ -86,7 +87,7 @@ def exit_code_of(code: grpc.StatusCode) -> Exit:
 def describe(where: str, error: RemoteError) -> CtlError:
     """Return the user's error for a failed call to `where`: what happened, and what to do next."""
     exit_code = Exit.REFUSED if error.reason == "NOT_PUBLIC" else exit_code_of(error.code)
-    return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code)
+    return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code, error.reason)
 
 
 def delay_text(where: str, error: RemoteError) -> str:

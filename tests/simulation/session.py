@@ -501,6 +501,9 @@ class ModelSession(port.Session):
     def why_cannot_receive(self, plugins: Set[str] = port.CLONE_PLUGIN) -> str:
         return ""
 
+    def may_replicate(self, user: str) -> bool:
+        return True
+
     def why_cannot_donate(self) -> str:
         return ""
 

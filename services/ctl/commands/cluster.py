@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+import asyncio
+from typing import Annotated, Any, Final
 
 import typer
 from primacy.recovery.v1 import cluster_pb2 as pb
-from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from services.ctl.arguments import ExpectEpochOption, PlanOption, ReasonOption, parse_endpoint, parse_optional_span
-from services.ctl.client import CLUSTERS, HEALTH, expected_epoch
-from services.ctl.session import CommandSession, command, requester
+from services.ctl.arguments import (
+    ExpectEpochOption,
+    PlanOption,
+    ReasonOption,
+    parse_endpoint,
+    parse_optional_span,
+    parse_request_id,
+)
+from services.ctl.client import CLUSTERS, HEALTH, RECOVERY, expected_epoch
+from services.ctl.commands.recoveries import Progress, follow, outcome
+from services.ctl.failure import CtlError, Exit
+from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.text import line, strong
 from services.ctl.views.cluster import declaration_lines, members_lines, standbys_lines
+
+_RECOVERY_OPEN: Final = "RECOVERY_OPEN"
+_AGAIN_S: Final = 1.0
 
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 AcceptLossOption = Annotated[
@@ -202,18 +216,74 @@ async def set_standby(
     name: Annotated[
         str, typer.Option("--name", metavar="NAME", help="Name of the standby. Default: that of the other cluster.")
     ] = "",
+    rebuild: Annotated[
+        bool,
+        typer.Option("--rebuild", help="Replace its data with a copy if it has taken writes; --plan lists them."),
+    ] = False,
     reason: ReasonOption = "",
     plan: PlanOption = False,
-) -> None:
+) -> Exit:
     """Make servers a standby, which follows the primary of a cluster and is promoted only by request.
 
     The primary of the standby is made read-only, and attached. Exit code 1 if it has transactions that the cluster
-    lacks, or if a server has no GTIDs. `primacy switchover CLUSTER --to NAME` promotes it.
+    lacks, or if a server has no GTIDs. With --rebuild, these transactions are exported and discarded, and the servers
+    are copied one by one; after an interruption, run the command again. `primacy switchover CLUSTER --to NAME` promotes
+    the standby.
     """
     request = pb.SetStandbyRequest(
-        cluster=cluster, standby=servers, name=name, owner=requester(), reason=reason, validate_only=plan
+        cluster=cluster,
+        standby=servers,
+        name=name,
+        owner=requester(),
+        reason=reason,
+        rebuild=rebuild,
+        validate_only=plan,
     )
-    await _declare(session, request)
+    response = await session.suite.leader(CLUSTERS.call(lambda stub: stub.SetStandby, request))
+    declaration = response.declaration
+    if plan or not response.to_rebuild:
+        session.show(lambda: declaration_lines(declaration, is_plan=plan), declaration)
+        return Exit.OK
+    for effect in declaration.effects:
+        session.show_progress(line(effect))
+    again = pb.SetStandbyRequest(cluster=declaration.cluster_id, standby=response.name, owner=requester(), rebuild=True)
+    while response.to_rebuild:
+        await _rebuild_member(session, response.to_rebuild)
+        response = await _when_idle(session, again)
+    declaration.effects.append(f"{response.name} replicates from {cluster} again")
+    declaration.ClearField("members")
+    declaration.members.extend(response.declaration.members)
+    session.show(lambda: declaration_lines(declaration, is_plan=False), declaration)
+    return Exit.OK
+
+
+async def _rebuild_member(session: CommandSession, endpoint: str) -> None:
+    """Rebuild a server unless another recovery is open, and show the progress; raise `CtlError` if that fails."""
+    request = recovery_pb2.StartRebuildRequest(request_id=parse_request_id(""), instance=endpoint, owner=requester())
+    try:
+        started = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
+    except CtlError as error:
+        if error.reason == _RECOVERY_OPEN:
+            return  # The caller waits for its end, and asks what is left.
+        raise
+    progress, recovery = Progress(session), started.recovery
+    session.show_progress(line(f"the rebuild of {endpoint} has started: recovery ", strong(recovery.recovery_id)))
+    with continues(f"the rebuild of {endpoint} continues; run the command again for the other servers"):
+        async for recovery in follow(session.suite, started.recovery.recovery_id):
+            progress.show(recovery.steps)
+    if outcome(recovery) is not Exit.OK:
+        raise CtlError(f"{endpoint} was not rebuilt: {recovery.error}; this command continues there", Exit.REFUSED)
+
+
+async def _when_idle(session: CommandSession, request: pb.SetStandbyRequest) -> pb.SetStandbyResponse:
+    """Return the response once no recovery is open in the cluster."""
+    while True:
+        try:
+            return await session.suite.leader(CLUSTERS.call(lambda stub: stub.SetStandby, request))
+        except CtlError as error:
+            if error.reason != _RECOVERY_OPEN:
+                raise
+        await asyncio.sleep(_AGAIN_S)
 
 
 @command(standby, "unset", timeout="60s")

@@ -90,9 +90,16 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         owner = _owner(fields_from_request(request, "cluster")["owner"])
         standby = _stripped(words_from_request(request.standby, "standby", _LONGEST_NAME), "standby")
         outcome = await self._declarations.set_standby(
-            request.cluster, standby, request.name and _name(request.name, "name"), owner, dry_run=request.validate_only
+            request.cluster,
+            standby,
+            request.name and _name(request.name, "name"),
+            owner,
+            rebuild=request.rebuild,
+            dry_run=request.validate_only,
         )
-        return pb.SetStandbyResponse(declaration=_to_proto(outcome))
+        return pb.SetStandbyResponse(
+            declaration=_to_proto(outcome), to_rebuild=str(outcome.to_rebuild or ""), name=outcome.standby
+        )
 
     async def UnsetStandby(self, request: pb.UnsetStandbyRequest, context: Any) -> pb.UnsetStandbyResponse:
         owner, standby = _owner(fields_from_request(request)["owner"]), _name(request.standby, "standby")

@@ -18,7 +18,7 @@ from services.recovery.core.cluster.standbys import Standby, servers_in, standby
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Pause, RecordUpdate, Role
+from services.recovery.core.model.member import REPLACED, Pause, RecordUpdate, Role
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.situation import instance_of
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
@@ -46,11 +46,18 @@ _ATTACHMENT: Final = timedelta(seconds=15)
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A declaration, with the record afterwards; None = there is none, or nothing was changed."""
+    """A declaration, with the record afterwards; None = there is none, or nothing was changed.
+
+    Attributes:
+        standby: The name of the standby that was set.
+        to_rebuild: Its member that is to be copied next.
+    """
 
     cluster_id: str
     declaration: Declaration
     record: PublishedPrimary | None = None
+    standby: str = ""
+    to_rebuild: InstanceKey | None = None
 
 
 class Declarations:
@@ -180,18 +187,29 @@ class Declarations:
         if holders or (name != subcluster and state.with_subcluster(name) is not None):
             raise DeclarationRefused(f"another cluster has the name {name}: choose one with --name")
 
-    async def set_standby(self, cluster: str, named: str, name: str, owner: str, *, dry_run: bool) -> Outcome:
+    async def set_standby(
+        self, cluster: str, named: str, name: str, owner: str, *, rebuild: bool = False, dry_run: bool
+    ) -> Outcome:
         """Make another cluster, or a branch of this one, a standby; attach it, if it is not attached yet.
+
+        Args:
+            rebuild: Accept servers that need a copy. The caller starts each rebuild, and repeats this request.
 
         Raises:
             ObserveOnly, ChangeRefused: Its primary could not be made read-only; the record was not changed.
         """
         stopped: list[InstanceKey] = []
 
+        def with_next_copy(outcome: Outcome, standby: str) -> Outcome:
+            record = outcome.record if rebuild else None
+            key = record and standby_declarations.next_to_rebuild(record, self._state.snapshot, standby)
+            return replace(outcome, standby=standby, to_rebuild=key)
+
         async def attempt() -> Outcome:
             record = self._idle(self._record(cluster))
-            if named in record.subclusters and named != record.active_subcluster:
-                return Outcome(record.cluster_id, Declaration((f"{named} is already a standby",)), record)
+            if standby := self._standby_named(record, named, name):
+                declaration = Declaration((f"{standby} is already a standby",))
+                return with_next_copy(Outcome(record.cluster_id, declaration, record), standby)
             known, other_id = self._joining(record, named)
             merged = self._state.primaries.get(other_id)
             subcluster = name or self._name_of(named, other_id)
@@ -202,9 +220,14 @@ class Declarations:
             servers = [server for server in await self._read(record) if server.key not in {new.key for new in joining}]
             alias = self._state.alias_of(record)
             declaration = standby_declarations.standby(
-                record, alias, servers, joining, subcluster, merged and self._idle(merged)
+                record, alias, servers, joining, subcluster, merged and self._idle(merged), rebuild=rebuild
             )
             top = joining[0]
+            is_copied = any(
+                note.endpoint == top.key and note.role is Role.DIVERGED for note in declaration.update.notes
+            )
+            if is_copied and (plan := await self._app.requests.plan_rebuild_as_member(top, record)).refusal:
+                raise DeclarationRefused(plan.refusal_reason)
             if top.read_only is not True and top.key not in stopped:
                 stopped.append(top.key)
                 if not dry_run:
@@ -212,13 +235,21 @@ class Declarations:
                     return await attempt()  # Only a reading from after its last write shows that it has nothing more.
             effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
             outcome = await self._apply(record, replace(declaration, effects=effects), dry_run=dry_run)
-            if dry_run or standby_declarations.is_attached(top, servers):
-                return outcome
+            if dry_run or is_copied or standby_declarations.is_attached(top, servers):
+                return with_next_copy(outcome, subcluster)
             effect = await self._attach(top.key, record, owner)
             stored = self._state.primaries.get(record.cluster_id)
-            return Outcome(record.cluster_id, Declaration((*effects, effect)), stored)
+            return with_next_copy(Outcome(record.cluster_id, Declaration((*effects, effect)), stored), subcluster)
 
         return await self._repeating(attempt)
+
+    def _standby_named(self, record: PublishedPrimary, named: str, name: str) -> str:
+        """Return the standby that a repeated request names, also by a member; empty: it asks for something new."""
+        endpoint = endpoint_in(named)
+        member = endpoint and self._state.member_at(record.cluster_id, self._state.snapshot.known_as(endpoint))
+        if member and (not name or (name == member.subcluster and member.role in REPLACED)):
+            named = member.subcluster
+        return named if named in record.standbys else ""
 
     def _joining(self, record: PublishedPrimary, named: str) -> tuple[list[Instance], str]:
         """Return the servers that a request names, their top first; and the ID of their own cluster, empty = none."""

@@ -227,7 +227,7 @@ class RecoveryApp:
             return False
         record = self._state.primaries.get(cluster_id)
         if decision.publish is not None:
-            return self._recoveries.start(cluster_id, partial(self._publish, cluster_id, record, decision.publish))
+            return self._recoveries.start(cluster_id, partial(self.publish, cluster_id, record, decision.publish))
         if (action := decision.procedure) is not None:
             finding, context = action.finding, self._gate_context(action.finding)
             recovery = recovery_of_action(self.node, action, passed_gates(finding, context, gates_of(action)))
@@ -298,7 +298,8 @@ class RecoveryApp:
         if self._unpublished.due(reasons, utc_now()):
             log.info("recovery.not_published", extra={"clusters": sum(reasons.values()), "reasons": dict(reasons)})
 
-    async def _publish(self, cluster_id: str, record: PublishedPrimary | None, writer: Instance) -> None:
+    async def publish(self, cluster_id: str, record: PublishedPrimary | None, writer: Instance) -> None:
+        """Record a writer as the primary without a recovery; does nothing without the lease."""
         async with self._publishing:
             guard, snapshot = self.node.lease.guard(), self._state.snapshot
             if guard is None or cluster_id not in snapshot.clusters:

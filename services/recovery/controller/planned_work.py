@@ -167,10 +167,12 @@ class PlannedWorkRequests:
     async def add(
         self, endpoint: InstanceKey, cluster: str, login: AdminLogin | None, owner: str, wait: timedelta
     ) -> Progress:
+        await self._publish_single_server(cluster, endpoint)
         job = _Job(self._record(cluster).cluster_id, partial(drains.join, endpoint=endpoint, owner=owner))
         self._node.policies.require(job.cluster_id, endpoint)
         place, progress = await self._workplace(job), Progress()
         if place.drain_of(endpoint) is None and not drains.is_in_service(place, endpoint):
+            drains.require_source(place.primary)
             known = self._state.snapshot.at(endpoint)
             if known is not None and known.cluster_id in self._state.primaries.keys() - {job.cluster_id}:
                 raise WorkRefused(f"{endpoint} belongs to another cluster: run `primacy retire {endpoint}` first")
@@ -186,6 +188,26 @@ class PlannedWorkRequests:
                 remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
                 raise WorkRefused(f"{endpoint} was not added: {problem}{remedy}")
         return await self._advance([job], wait, progress)
+
+    async def _publish_single_server(self, cluster: str, joining: InstanceKey) -> None:
+        """Give a cluster of one server its record: the controller publishes only a primary that has a replica."""
+        self._node.require_lease()
+        if not self._state.ready or cluster in self._state.primaries:
+            return
+        cluster_id = self._state.cluster_of(cluster)
+        members = self._state.snapshot.members(cluster_id)
+        if cluster_id in self._state.primaries or not members:
+            return
+        if self._state.snapshot.known_as(joining) == members[0].key:
+            raise WorkRefused(f"{joining} is the server to add: name the server with the data in --cluster")
+        self._node.policies.require(cluster_id, joining)
+        primary = drains.single_server([await self._node.executor.read(members[0]), *members[1:]])
+        try:
+            await self._app.publish(cluster_id, None, primary)
+        except EpochChanged:
+            pass  # Another request was quicker.
+        except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
+            raise DependencyUnavailable("consensus", str(error)) from None
 
     async def retire(self, endpoint: InstanceKey, terms: DrainTerms, wait: timedelta, *, dry_run: bool) -> Progress:
         scope = Scope(endpoint)

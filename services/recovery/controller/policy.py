@@ -19,7 +19,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.registry_gates import Brake, brake_of, remedy_of
 from services.recovery.core.cluster.standbys import subclusters_by_key
 from services.recovery.core.model.errors import ObserveOnly
-from services.recovery.core.model.member import EffectKind
+from services.recovery.core.model.member import EffectKind, Role
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
@@ -104,6 +104,8 @@ class Policies:
         if (entry := self._node_state.primaries.get(cluster_id)) is not None and entry.planned_work.drained:
             drained = (self._node_state.snapshot.known_as(server.endpoint) for server in entry.planned_work.drained)
             policy = replace(policy, drained=frozenset(drained))
+        if copying := [member.endpoint for member in (entry.members if entry else ()) if member.role is Role.COPYING]:
+            policy = replace(policy, copying=frozenset(map(self._node_state.snapshot.known_as, copying)))
         if entry is not None and (inherited := entry.inherited):
             policy = replace(policy, inherited=inherited)
         if entry is not None and entry.subclusters:

@@ -48,7 +48,7 @@ from services.recovery.core.model.errors import (
     RecoveryUnknown,
     TooLateToCancel,
 )
-from services.recovery.core.model.finding import Finding, GateState
+from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
@@ -243,10 +243,23 @@ class Requests:
         own = self._instance(instance).cluster_id
         cluster_id = self._state.cluster_of(cluster) or own
         if cluster_id != own and own in self._state.primaries:
-            raise PlanRefused(str(instance), PlanRefusal.VETO, f"{instance} belongs to another cluster than {cluster}")
-        primary = self._state.primaries.get(cluster_id)
+            reason = (
+                f"{instance} belongs to another cluster than {cluster}; if that was its standby:"
+                f" `primacy standby set {instance} --of {cluster} --rebuild --plan`"
+            )
+            raise PlanRefused(str(instance), PlanRefusal.VETO, reason)
         situation = await self._refresh(self._instance(instance))
-        situation = replace(situation, kind=RecoveryKind.REBUILD, primary_donor=primary_donor)
+        return await self._plan_copy(replace(situation, primary_donor=primary_donor), cluster_id)
+
+    async def plan_rebuild_as_member(self, server: Instance, record: PublishedPrimary) -> Plan:
+        """Return the plan for a server of another cluster, as if it were a detached, read-only member of this one."""
+        member = replace(server, cluster_id=record.cluster_id, read_only=True, channels=())
+        situation = self._node.situation(self._state.snapshot.known_as(record.endpoint))
+        situation = replace(situation, failed=server.key, snapshot=situation.snapshot.with_instances([member]))
+        return await self._plan_copy(situation.about(None), record.cluster_id)
+
+    async def _plan_copy(self, situation: Situation, cluster_id: str) -> Plan:
+        primary, situation = self._state.primaries.get(cluster_id), replace(situation, kind=RecoveryKind.REBUILD)
         plan = await self._plan_attachment(situation, primary.endpoint if primary else None)
         for step in plan.steps if plan.refusal is None else ():
             if step.source is not None and step.operations_of(Clone):

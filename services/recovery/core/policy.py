@@ -29,6 +29,7 @@ class PlanningPolicy(Policy):
         upstreams, partner: What operators have declared in the record of the cluster.
         inherited: See `PublishedPrimary.inherited`.
         drained: The servers that are out of service.
+        copying: The servers whose copy was not completed, or differs from its donor.
         subclusters: The subcluster of each member; empty: the cluster has no standby.
         active_subcluster: The only one of which members may be promoted.
     """
@@ -42,6 +43,7 @@ class PlanningPolicy(Policy):
     partner: str = ""
     inherited: Mapping[InstanceKey, str] = field(default_factory=dict)
     drained: frozenset[InstanceKey] = frozenset()
+    copying: frozenset[InstanceKey] = frozenset()
     subclusters: Mapping[InstanceKey, str] = field(default_factory=dict)
     active_subcluster: str = ""
 
@@ -75,6 +77,8 @@ class PlanningPolicy(Policy):
         """Return why an instance is never promoted; empty if it may be."""
         if instance.key in self.hands_off:
             return self.hands_off[instance.key]
+        if instance.key in self.copying:
+            return "a copy to it was not completed"
         if standby := self.standby_of(instance.key):
             return f"it belongs to {standby}, not to {self.active_subcluster}"
         if instance.promotion_rule is PromotionRule.MUST_NOT:

@@ -94,7 +94,9 @@ def prepare(work: Work[AttachCommand]) -> StepResult:
     plugins = {install.name for install in step.operations_of(InstallPlugin)}
     if step.source is not None:
         _require_member_or_blank(work, state)
-        channel_to_copy(work, state, work.command.successor)
+        _, account = channel_to_copy(work, state, work.command.successor)
+        if not work.command.replicas:  # No replica shows that the account works.
+            _require_account(work, account.user)
     if step.source is not None and plugins:
         with work.reader(step.source) as donor:
             plugins |= donor.active_plugins() & PLUGIN_LIBRARIES.keys()  # A clone requires every plugin of the donor.
@@ -104,6 +106,15 @@ def prepare(work: Work[AttachCommand]) -> StepResult:
     if absent := sorted(plugins - work.session.active_plugins()):
         _install(work, state, absent)
     return work.done(f"plugins installed: {', '.join(absent)}" if absent else "ready")
+
+
+def _require_account(work: AnyWork, user: str) -> None:
+    with work.reader(work.command.successor) as primary:
+        if not primary.may_replicate(user):
+            raise StepFailed(
+                f"the replication account {user} is missing, locked or not privileged on {primary.key}: create it"
+                " there, with the configured password, and grant it REPLICATION SLAVE; nothing was changed"
+            )
 
 
 def _require_member_or_blank(work: AnyWork, state: Instance) -> None:

@@ -124,7 +124,10 @@ def channel_to_copy(
         work.remember_account(own.name)
     account = work.session.replication_account("") or work.credentials.promoted.get(work.command.recovery.cluster_id)
     if account is None:
-        problem = "no channel or replication account to copy is known: set mysql.replication_user and its password file"
+        problem = (
+            f"no replication account is known: create one with REPLICATION SLAVE on {source}, set"
+            " mysql.replication_user and mysql.replication_password_file on every node, and restart the nodes"
+        )
         raise StepFailed(problem, work.command.step.operations)
     like = work.command.remembered or ReplicationChannel(source)
     settings = like.settings or ChannelSettings(get_public_key=True)

@@ -674,6 +674,10 @@ class Session(ABC):
     def stored_account(self, channel: str) -> ReplicationAccount | None:
         """Return the account of a channel, if primacy's account can read it."""
 
+    @abstractmethod
+    def may_replicate(self, user: str) -> bool:
+        """Return whether an account with this name is usable by replicas; True if the accounts cannot be read."""
+
     # Clones.
 
     @abstractmethod

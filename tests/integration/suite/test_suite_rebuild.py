@@ -101,7 +101,11 @@ async def managed(
         await insert(fleet.primary, 1)
         await fleet.caught_up()
         suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
-        await suite.settled(fleet)
+        if fleet.replicas:
+            await suite.settled(fleet)
+        else:  # A single server is not published.
+            await suite.leader()
+            await suite.discover(fleet.primary)
         yield suite
 
 
@@ -206,7 +210,7 @@ async def add_unacknowledged_row(server: LabInstance, source: str) -> None:
     port = server.listen_port
     with socket.create_server((server.host, 0)) as unused:
         server.listen_port = unused.getsockname()[1]
-    await server.start(f"--rpl-semi-sync-{source}-enabled=OFF")
+    await server.start(f"--loose-rpl-semi-sync-{source}-enabled=OFF")
     await insert(server, 4711)
     await server.shutdown()
     server.listen_port = port
@@ -351,7 +355,7 @@ async def changing_tables(primary: LabInstance) -> AsyncIterator[None]:
 async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: Path) -> None:
     engines = ("MyISAM", "CSV", "ARCHIVE", "MEMORY")
     async with Lab() as lab:
-        (p, r, donor) = fleet = await lab.deploy("p -> r donor")
+        (p, r) = fleet = await lab.deploy("p -> r")
         for engine in (*engines, "BLACKHOLE"):
             table = f"app.in_{engine.lower()}"
             await p.execute(f"CREATE TABLE {table} (id INT NOT NULL) ENGINE={engine}", f"INSERT {table} VALUES (7)")
@@ -368,17 +372,18 @@ async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: P
 
             await eventually(is_announced, within=30)
             await suite.set_policy(rebuild_automatically=True)
-            await r.execute("STOP REPLICA", "SET GLOBAL super_read_only = OFF", "CREATE DATABASE errant")
-            await r.execute("SET GLOBAL super_read_only = ON", "RESET REPLICA ALL")
-            await operator.run("rejoin {r}", code=1)
+            p.kill()
+            await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
+            await add_unacknowledged_row(p, "source")
+            await p.start("--read-only")
             automatic = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
             assert "app.in_myisam" in automatic.error
-            assert await r.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
+            assert await p.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
 
-            async with supervised(r), changing_tables(p):
-                await p.execute(*(f"ALTER TABLE app.in_{engine.lower()} ENGINE=InnoDB" for engine in engines))
-                await operator.await_roles("{p}", {"p": "primary", "r": "replica", donor.name: "replica"})
-            assert await r.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
+            async with supervised(p), changing_tables(r):
+                await r.execute(*(f"ALTER TABLE app.in_{engine.lower()} ENGINE=InnoDB" for engine in engines))
+                await operator.await_roles("{r}", {"r": "primary", "p": "replica"})
+            assert await p.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
 
 
 @pytest.mark.mariadb
@@ -408,3 +413,83 @@ async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_pa
             steps = (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps
             assert any(step.kind == pb.STEP_KIND_COMPARE and "app.cache" in step.outcome for step in steps)
             await operator.await_roles("{p}", {"p": "primary", "r": "replica"})
+
+
+async def _are_published(suite: Suite, count: int) -> bool:
+    return len(await suite.node(1).primaries()) == count
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, x, y = fleet = await lab.deploy("p -> x(y)", flavor=flavor)
+        async with managed(fleet, tmp_path) as suite, supervised(x), supervised(y):
+            operator = Operator(suite, fleet)
+            await operator.run("name set {p} shop")
+            await operator.await_roles("shop", {"p": "primary", "x": "replica", "y": "replica"})
+            await operator.run("standby set {x} --of shop --name dr")
+            await operator.run("standby unset dr")
+            await eventually(partial(_are_published, suite, 2), within=20)
+            await operator.run("read-only {x} off")
+            await insert(x, 4711)
+            await insert(p, 2)
+            await eventually(lambda: has_rows(y, 1, 4711), within=10)
+
+            assert "--rebuild" in await operator.run("standby set dr --of shop", code=1)
+            assert "--rebuild" in await operator.run("rebuild {x} --cluster shop", code=1)
+            plan = " ".join((await operator.run("standby set dr --of shop --rebuild --plan")).split())
+            assert f"all data of {y.endpoint} is replaced" in plan
+            assert "exported and discarded" in plan
+            assert await is_writable(x)
+
+            await operator.run("standby set dr --of shop --rebuild")
+
+            await operator.await_roles("shop", {"p": "primary", "x": "replica", "y": "replica"})
+            await insert(p, 3)
+            for server in (x, y):
+                await eventually(partial(has_rows, server, 1, 2, 3), within=20)
+            assert any("4711" in file.read_text() for file in (tmp_path / "suite").rglob("*.sql"))
+            assert "already a standby" in await operator.run("standby set dr --of shop --rebuild")
+
+            async def has_one_channel_from_shop() -> bool:
+                return len(await p.query("SHOW REPLICAS" if flavor is Flavor.MYSQL else "SHOW SLAVE HOSTS")) == 1
+
+            await eventually(has_one_channel_from_shop, within=30)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_single_server_gets_its_first_replica(flavor: Flavor, tmp_path: Path) -> None:
+    """Each refusal on the way names its remedy. The data is older than the binary log."""
+    async with Lab() as lab:
+        fleet, (blank,) = await lab.deploy("p", flavor=flavor), await lab.deploy("blank", flavor=flavor)
+        p, repl = fleet.primary, fleet.credentials.replication
+        await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
+        async with managed(fleet, tmp_path, blank) as suite, supervised(blank):
+            operator, add = Operator(suite, fleet), f"add {blank.endpoint} --cluster {p.endpoint}"
+            without_gtids = ("--gtid-mode=OFF",) if flavor is Flavor.MYSQL else ()
+            await p.execute(f"DROP USER {repl.user}")
+            await p.execute("RESET BINARY LOGS AND GTIDS" if flavor is Flavor.MYSQL else "RESET MASTER")
+            await p.shutdown()
+            await p.start("--skip-log-bin", *without_gtids)
+
+            async def is_refused(remedy: str) -> bool:
+                return remedy in " ".join((await operator.run(add, code=1)).split())
+
+            await eventually(partial(is_refused, "and a restart: log_bin"), within=20)
+            await p.shutdown()
+            await p.start(*without_gtids)
+            if flavor is Flavor.MYSQL:
+                await eventually(partial(is_refused, f"`primacy gtid enable {p.endpoint}`"), within=20)
+                await operator.run("gtid enable {p} --observe 1s")
+            await eventually(partial(is_refused, "grant it REPLICATION SLAVE"), within=20)
+            await p.execute(
+                "SET sql_log_bin = 0",
+                f"CREATE USER {repl.user} IDENTIFIED BY '{repl.password}'",
+                f"GRANT REPLICATION SLAVE ON *.* TO {repl.user}",
+            )
+
+            assert "is in service" in await operator.run(add)
+
+            await insert(p, 2)
+            await eventually(lambda: has_rows(blank, 1, 2), within=10)
+            await eventually(lambda: is_healthy(suite), within=40)

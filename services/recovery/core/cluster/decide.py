@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 
 from services.recovery.core.cluster import remedies
 from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
@@ -25,10 +26,12 @@ from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import has_own_transactions
+from services.recovery.core.procedures.rebuild import rebuild_order
 from services.recovery.core.replicate_from import why_out_of_order
 from services.recovery.core.situation import instance_of
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 
 def decide(state: ClusterState) -> Decision:
@@ -300,7 +303,7 @@ def _findings(members: Members) -> Iterator[Action]:
 
 def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
     """Rows 4, 16 and 17: members return below a writable primary. A copy takes longest, so it comes last."""
-    rebuilds: list[Action | Wait] = []
+    rebuilds: dict[InstanceKey, Action | Wait] = {}
     for server in members.responding():
         is_intact = server.role is Role.LEFT and not server.is_promoted_by_hand
         if not (server.is_read_only or is_intact) or server.role in (Role.REPLICA, Role.CLAIMED):
@@ -320,11 +323,11 @@ def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
                 obstacle is None or obstacle.plan is None or obstacle.plan.refusal is PlanRefusal.SUCCESSOR_LAGGING
             )
         if not may_rejoin and policy.rejoin_automatically and policy.rebuild_automatically:
-            rebuilds.append(members.action(Row.REBUILD, RecoveryKind.REBUILD, server.key, reason, primary.key))
+            rebuilds[server.key] = members.action(Row.REBUILD, RecoveryKind.REBUILD, server.key, reason, primary.key)
         elif server.role in (Role.DIVERGED, Role.COPYING):
-            rebuilds.append(members.wait(Row.REBUILD, server.key, *remedies.of_rebuild(server)))
+            rebuilds[server.key] = members.wait(Row.REBUILD, server.key, *remedies.of_rebuild(server))
     if not primary.has_restarted:  # Until row 12 has confirmed it, it may lack what a copy would delete.
-        yield from rebuilds
+        yield from (rebuilds[key] for key in sorted(rebuilds, key=partial(rebuild_order, members.state.snapshot)))
     for server in members.with_role(*REPLACED):
         if server.stranger is not None and not server.stranger.sources and members.was_primary(server):
             yield members.wait(Row.REBUILD, server.key, *remedies.of_stranger(server))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
@@ -10,12 +10,15 @@ from services.recovery.core.cluster.declarations import Declaration, branch_of
 from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, RecordUpdate, Role
+from services.recovery.core.model.member import REPLACED, Member, RecordUpdate, Role
+from services.recovery.core.procedures.rebuild import rebuild_order
 from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
 from services.recovery.core.situation import silence
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import extra_of, newest_by_server, why_cannot_catch_up
 from services.shared.topology.instance import Instance, is_endpoint
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
+from services.shared.topology.snapshot import TopologySnapshot
 
 
 def standby(
@@ -25,6 +28,8 @@ def standby(
     joining: Sequence[Instance],
     name: str,
     merged: PublishedPrimary | None,
+    *,
+    rebuild: bool = False,
 ) -> Declaration:
     """Put servers into a subcluster. With the first standby, the other members become one with the cluster's alias.
 
@@ -32,6 +37,7 @@ def standby(
         servers: Those of the cluster, read after `joining`.
         joining: A tree of servers, its top first.
         merged: The record of the cluster that they leave; None = there is none.
+        rebuild: Servers that cannot follow with their data join as diverged, instead of being refused.
     """
     top, primary = joining[0], next((server for server in servers if server.server_uuid == record.server_uuid), None)
     if primary is None or not primary.writable:
@@ -45,8 +51,7 @@ def standby(
     if record.partner or (merged is not None and (merged.partner or merged.subclusters)):
         raise DeclarationRefused("a cluster with a co-primary has no standby, and a standby has neither of them")
     _require_reversible(primary, top, (*servers, *joining))
-    if not is_attached(top, servers):
-        _require_same_history(primary, top, alias)
+    diverged = {} if is_attached(top, servers) else _diverged(primary, joining, alias, rebuild=rebuild)
 
     notes = {
         member.server_uuid: replace(member, subcluster=alias) for member in record.members if not member.subcluster
@@ -54,17 +59,21 @@ def standby(
     for server in joining:
         former = merged.member(server.server_uuid) if merged is not None else None
         member = record.member(server.server_uuid) or former or Member(server.server_uuid, server.key, Role.REPLICA)
-        if member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
+        if server.key in diverged:
+            member = Member(server.server_uuid, server.key, Role.DIVERGED)
+        elif member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
             member = Member(server.server_uuid, server.key, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
         notes[server.server_uuid] = replace(member, subcluster=name)
-    for member in merged.members if merged is not None else ():  # These are absent, and keep their roles.
+    for member in merged.members if merged is not None else ():  # These are absent or detached.
         if member.role is Role.PRIMARY and member.server_uuid not in notes:
             raise DeclarationRefused(f"{member.endpoint} is the primary of {name}, and {top.key} does not follow it")
-        notes.setdefault(member.server_uuid, replace(member, subcluster=name))
+        role = Role.DIVERGED if top.key in diverged and member.role not in REPLACED else member.role
+        notes.setdefault(member.server_uuid, replace(member, role=role, subcluster=name))
     notes.pop("", None)
 
     update = RecordUpdate(tuple(notes.values()), merged_cluster_id=merged.cluster_id if merged is not None else "")
     effects = [f"{server.key} belongs to {name}" for server in joining]
+    effects += (f"all data of {key} is replaced with a copy of {alias}; {why}" for key, why in diverged.items())
     if name != record.active_subcluster:
         effects.append(f"{name} follows the primary of {alias}, and is promoted only by request")
     if merged is not None:
@@ -107,14 +116,56 @@ def _why_no_gtid(server: Instance, primary: Instance) -> str:
     return why_no_gtid(server, next(iter(server.sources), primary.key), primary.flavor or Flavor.MYSQL)
 
 
-def _require_same_history(primary: Instance, top: Instance, alias: str) -> None:
-    extra = extra_of(top, primary)
-    if extra is None or extra:
-        obstacle = f"{top.key} has {extra or 'transactions'}, which {primary.key} {'lacks' if extra else 'may lack'}"
-    else:
-        obstacle = why_cannot_catch_up(top, primary)
-    if obstacle:
-        raise DeclarationRefused(f"{obstacle}: restore a recent backup of {alias} on the servers of the standby first")
+def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> dict[InstanceKey, str]:
+    """Return the joining servers that need a copy, with what it discards; refuse unless `rebuild` allows that."""
+    top = joining[0]
+    if obstacle := _why_other_data(top, primary):
+        if not _have_common_history(top, primary):
+            raise DeclarationRefused(
+                f"{top.key} has never been a copy of {alias}: restore a backup of {alias} on its servers first"
+            )
+        if not rebuild:
+            raise DeclarationRefused(
+                f"{obstacle}: --rebuild exports what {alias} lacks, and replaces all data of"
+                f" {', '.join(str(server.key) for server in joining)} with a copy of {alias}"
+            )
+        return {server.key: _discarded(server, primary) for server in joining}
+    responding = (server for server in joining if rebuild and server.reading.last_check_valid)
+    return {server.key: _discarded(server, primary) for server in responding if extra_of(server, primary)}
+
+
+def _why_other_data(server: Instance, primary: Instance) -> str:
+    extra = extra_of(server, primary)
+    if extra is None:
+        return f"{server.key} is at {server.executed_gtid_set}, with transactions that {primary.key} may lack"
+    return f"{server.key} has {extra}, which {primary.key} lacks" if extra else why_cannot_catch_up(server, primary)
+
+
+def _discarded(server: Instance, primary: Instance) -> str:
+    extra = extra_of(server, primary)
+    if extra is None:
+        return f"what it wrote since it last followed, up to {server.executed_gtid_set}, is exported and discarded"
+    return (
+        f"its transactions {extra} are exported and discarded" if extra else f"it has nothing that {primary.key} lacks"
+    )
+
+
+def _have_common_history(server: Instance, primary: Instance) -> bool:
+    """Return whether two servers know transactions of the same writer; a mistyped name must not cost a cluster."""
+
+    def writers(instance: Instance) -> Set[object]:
+        if (state := instance.mariadb_gtid_state) is not None:
+            return newest_by_server(f"{state.binlog_state},{state.replica_position}").keys()
+        return {part.partition(":")[0] for part in instance.executed_gtid_set.split(",") if part}
+
+    return not writers(server).isdisjoint(writers(primary))
+
+
+def next_to_rebuild(record: PublishedPrimary, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
+    """Return a member of a standby that needs a copy, replicas before their sources; None: there is none."""
+    members = (member for member in record.members if member.subcluster == name)
+    keys = [snapshot.known_as(member.endpoint) for member in members if member.role in (Role.DIVERGED, Role.COPYING)]
+    return min(keys, key=lambda key: (*rebuild_order(snapshot, key), key), default=None)
 
 
 def primary_to_release(record: PublishedPrimary, servers: Sequence[Instance], name: str) -> Instance:

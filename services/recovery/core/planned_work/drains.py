@@ -35,6 +35,7 @@ from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChan
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import durability_command
+from services.shared.topology.server import Flavor
 
 DEFAULT_DOWNTIME: Final = timedelta(hours=12)
 _LEAST_EXTENSION: Final = timedelta(minutes=10)
@@ -312,6 +313,31 @@ def unprotected(place: Workplace) -> Waiting | None:
 
 
 # Joining and leaving.
+
+
+def require_source(primary: Instance) -> None:
+    """Refuse to add a server to a primary that could not send it the transactions after the copy."""
+    if not primary.reading.last_check_valid:
+        raise WorkRefused(f"the primary {primary.key} does not respond: see `primacy status {primary.key}`")
+    if primary.log_bin is False:
+        is_mariadb = primary.flavor is Flavor.MARIADB
+        lines = "log_bin; log_slave_updates" if is_mariadb else "log_bin (in place of skip-log-bin or disable-log-bin)"
+        raise WorkRefused(f"{primary.key} needs these lines under [mysqld] in its option file, and a restart: {lines}")
+    if primary.allows_anonymous:
+        raise WorkRefused(f"{primary.key} has no GTIDs: `primacy gtid enable {primary.key}` enables them while it runs")
+
+
+def single_server(members: Sequence[Instance]) -> Instance:
+    """Return the server of a cluster without a record, to become its primary; refuse unless it is the only one."""
+    first, *others = members
+    if others or first.sources:
+        raise WorkRefused(
+            f"the cluster of {first.key} has no published primary: it needs one writable server with a running replica"
+        )
+    require_source(first)
+    if not first.leads:
+        raise WorkRefused(f"{first.key} is read-only: `primacy read-only {first.key} off` makes it writable")
+    return first
 
 
 def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:

@@ -25,6 +25,7 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import durability_command
+from services.shared.topology.snapshot import TopologySnapshot
 
 _SHORT_WAIT: Final = timedelta(minutes=1)
 _FIRST_CLONE: Final = (8, 0, 17)
@@ -154,6 +155,12 @@ def plan_rebuild(situation: Situation) -> Plan:
             step_on(server, StepKind.COPY, source=donor.key, subject=situation.rebuild_hook),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
+
+
+def rebuild_order(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[bool, bool]:
+    """Return a sort key: replicas come before their source, whose copy they would follow with their old data."""
+    is_followed = any(replica.reading.last_check_valid for replica in snapshot.direct_replicas(key))
+    return not instance_of(snapshot, key).reading.last_check_valid, is_followed
 
 
 def is_cloned(dialect: Dialect, policy: Policy) -> bool:

@@ -73,6 +73,7 @@ class MysqlSession(SqlSession):
     backup_users = queries.backup_users
     replication_account = queries.replication_account
     stored_account = queries.stored_account
+    may_replicate = queries.may_replicate
     active_plugins = queries.active_plugins
     why_cannot_receive = queries.why_cannot_receive
     why_cannot_donate = queries.why_cannot_donate

@@ -20,6 +20,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.health.accounts import select_replication_users
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.software import Software
 from services.recovery.core.operations import StartReplica, Threads
@@ -409,6 +410,13 @@ def stored_account(session: SqlSession, channel: str) -> ReplicationAccount | No
     if session.dialect.mariadb:
         return None
     return _first(session, _STORED + literal(channel))
+
+
+def may_replicate(session: SqlSession, user: str) -> bool:
+    try:
+        return any(row["name"] == user for row in session.query(select_replication_users(session.dialect))[0])
+    except (PrivilegeMissing, StatementFailed):
+        return True
 
 
 def lacks_replication_account(session: SqlSession, replica: Instance) -> bool:
