@@ -200,16 +200,15 @@ class Declarations:
         """
         stopped: list[InstanceKey] = []
 
-        def with_next_copy(outcome: Outcome, standby: str) -> Outcome:
-            record = outcome.record if rebuild else None
-            key = record and standby_declarations.next_to_rebuild(record, self._state.snapshot, standby)
+        async def with_next_copy(outcome: Outcome, standby: str) -> Outcome:
+            key = await self._next_copy(outcome.record, standby) if rebuild and outcome.record is not None else None
             return replace(outcome, standby=standby, to_rebuild=key)
 
         async def attempt() -> Outcome:
             record = self._idle(self._record(cluster))
             if standby := self._standby_named(record, named, name):
                 declaration = Declaration((f"{standby} is already a standby",))
-                return with_next_copy(Outcome(record.cluster_id, declaration, record), standby)
+                return await with_next_copy(Outcome(record.cluster_id, declaration, record), standby)
             known, other_id = self._joining(record, named)
             merged = self._state.primaries.get(other_id)
             subcluster = name or self._name_of(named, other_id)
@@ -236,12 +235,21 @@ class Declarations:
             effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
             outcome = await self._apply(record, replace(declaration, effects=effects), dry_run=dry_run)
             if dry_run or is_copied or standby_declarations.is_attached(top, servers):
-                return with_next_copy(outcome, subcluster)
+                return await with_next_copy(outcome, subcluster)
             effect = await self._attach(top.key, record, owner)
             stored = self._state.primaries.get(record.cluster_id)
-            return with_next_copy(Outcome(record.cluster_id, Declaration((*effects, effect)), stored), subcluster)
+            return await with_next_copy(Outcome(record.cluster_id, Declaration((*effects, effect)), stored), subcluster)
 
         return await self._repeating(attempt)
+
+    async def _next_copy(self, record: PublishedPrimary, standby: str) -> InstanceKey | None:
+        """Return the member to rebuild next, once discovery has moved it into the cluster of the record."""
+        deadline = utc_now() + _ATTACHMENT
+        while key := standby_declarations.next_to_rebuild(record, self._state.snapshot, standby):
+            if instance_of(self._state.snapshot, key).cluster_id == record.cluster_id or utc_now() > deadline:
+                return key
+            await asyncio.sleep(_AGAIN_S)
+        return None
 
     def _standby_named(self, record: PublishedPrimary, named: str, name: str) -> str:
         """Return the standby that a repeated request names, also by a member; empty: it asks for something new."""

@@ -58,7 +58,7 @@ class Operation(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """Whether it may be sent again if its outcome is unknown."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        """Return its statements, or raise `ValueError` if a name cannot be quoted."""
+        """Return its statements, or raise `ValueError` if a setting that a server has reported is malformed."""
         return ()
 
     def apply(self, instance: Instance) -> Instance:

@@ -190,7 +190,7 @@ def enable_events(instance: Instance, old_primary: Instance, members: Iterable[I
             logged=may_log and all((event.database, event.name) in events for events in present),
         )
         for event in settings.idle_events
-        if event.by_replication and (event.database, event.name) not in disabled and _is_quotable(event.definer)
+        if event.by_replication and (event.database, event.name) not in disabled
     )
 
 
@@ -201,10 +201,6 @@ def _may_check_privileges(replica: Instance) -> bool:
 
 def _events_of(replica: Instance) -> set[tuple[str, str]]:
     return {(event.database, event.name) for event in (replica.settings.idle_events if replica.settings else ())}
-
-
-def _is_quotable(definer: str) -> bool:
-    return "\\" not in definer and definer.isprintable()
 
 
 def restore_pair(instance: Instance, other: InstanceKey) -> Operations:

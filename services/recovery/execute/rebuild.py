@@ -11,6 +11,7 @@ from typing import Final
 from services.recovery.core.commands import AttachCommand, CompareCommand, InventoryResult, StepResult
 from services.recovery.core.inventory import (
     Inventory,
+    Table,
     differences,
     listed,
     stores_rows,
@@ -51,7 +52,8 @@ def take_inventory(work: AnyWork) -> StepResult:
 
 def _inventory(work: AnyWork, session: Session) -> Inventory:
     session.limit_lock_waits(_LOCK_WAIT)
-    before, engines, has_rows = session.read_server(Instance(session.key)), session.table_engines(), {}
+    before, engines = session.read_server(Instance(session.key)), session.table_engines()
+    has_rows: dict[Table, bool] = {}
     tables = [table for table, engine in engines.items() if stores_rows(engine)]
     for start in range(0, len(tables), _TABLES_AT_ONCE):
         work.guard.wait_on()

@@ -71,7 +71,7 @@ def _changes(events: Iterable[Event]) -> Iterator[TableChange]:
 def _of_statement(query: Query) -> list[TableChange]:
     if query.changes_nothing or query.begins("UPDATE"):
         return []
-    if query.begins(r"(DROP|CREATE OR REPLACE)\s+(DATABASE|SCHEMA)"):
+    if query.begins(r"(/\*!\d*\s*)?(DROP|CREATE OR REPLACE)\s+(DATABASE|SCHEMA)"):
         return [TableChange(~Effect(0), database, "") for database in sorted(query.names)]
     effect = ~Effect(0)
     if query.begins("INSERT|REPLACE"):

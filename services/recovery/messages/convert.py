@@ -48,7 +48,7 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.planned_work import PlannedWork, Roll
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import Operation, Wait
+from services.recovery.core.operations import Operation, Operations, Wait, sql_of
 from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
@@ -112,10 +112,18 @@ def step_to_proto(step: Step, *, journal: bool = False) -> pb.Step:
     if journal:
         message.operations = msgspec.msgpack.encode((step.dialect, step.operations, step.undo))
     else:
-        message.statements.extend(step.statements)
-        message.undo_statements.extend(step.undo_statements)
+        message.statements.extend(_shown_statements(step.operations, step.dialect))
+        message.undo_statements.extend(_shown_statements(step.undo, step.dialect))
         message.wait = " and ".join(wait.goal for wait in step.operations_of(Wait))
     return message
+
+
+def _shown_statements(operations: Operations, dialect: Dialect) -> tuple[str, ...]:
+    """Return SQL for people. A stored step that cannot be written must not hide its recovery, or a list of them."""
+    try:
+        return sql_of(operations, dialect)
+    except ValueError as error:
+        return (f"-- cannot be written as SQL: {error}",)
 
 
 def step_from_proto(message: pb.Step, hold: timedelta | None = None) -> Step:

@@ -69,8 +69,6 @@ def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartR
 
 
 def _channel(name: str, field: str) -> str:
-    if "\\" in name:
-        raise InvalidField(field, "has a backslash")
     return words_from_request(name, field, _LONGEST_CHANNEL)
 
 

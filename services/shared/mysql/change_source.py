@@ -17,7 +17,8 @@ from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, 
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, TlsProfile
 from services.shared.topology.key import InstanceKey
 
-_ACCOUNT: Final = re.compile(r"'([^'\\]+)'@'([^'\\]*)'")
+_ACCOUNT: Final = re.compile(r"'(.+)'@'([^']*)'", re.DOTALL)
+"""As MySQL shows it: a quote in the user name has a backslash before it, and a backslash has not."""
 _GTID_WORDS: Final = ("slave_pos", "current_pos")
 _WITHOUT_SOURCE: Final = (
     "NETWORK_NAMESPACE",
@@ -227,4 +228,5 @@ def _account(text: str) -> str:
     match = _ACCOUNT.fullmatch(text)
     if match is None:
         raise ValueError(f"{text!r} is not an account in the form 'user'@'host'")
-    return f"{literal(match[1])}@{literal(match[2])}"
+    user = match[1].replace("\\'", "'")
+    return f"{literal(user)}@{literal(match[2])}"

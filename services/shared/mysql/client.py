@@ -21,6 +21,7 @@ from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 from services.shared.mysql.results import LONGEST_ANSWER, MOST_COLUMNS
 
 _Connection: Any = pymysql.Connection  # The type stubs lack the overridden members.
+_MySQLResult: Any = pymysql.connections.MySQLResult
 
 TOO_LONG: Final = 2020
 """MySQL's error number for a response that exceeds the client's limit."""
@@ -64,6 +65,19 @@ _known_description: Final = lru_cache(maxsize=1024)(FieldDescriptorPacket)
 def _description(packet: bytes, encoding: str) -> Any:
     """Return a column from its description; cached, because responses mostly consist of known ones."""
     return (_known_description if len(packet) <= _LONGEST_DESCRIPTION else FieldDescriptorPacket)(packet, encoding)
+
+
+class _Result(_MySQLResult):  # type: ignore[misc]
+    """A result in which bytes that are not UTF-8 are replaced: servers pass on names and error texts unchecked."""
+
+    def _read_row_from_packet(self, packet: Any) -> tuple[Any, ...]:
+        row = []
+        for encoding, converter in self.converters:
+            value = packet.read_length_coded_string()
+            if value is not None and encoding is not None:
+                value = value.decode(encoding, errors="replace")
+            row.append(value if value is None or converter is None else converter(value))
+        return tuple(row)
 
 
 class Client(_Connection):  # type: ignore[misc]
@@ -162,8 +176,10 @@ class Client(_Connection):  # type: ignore[misc]
     def read_rows(self) -> list[dict[str, Any]]:
         """Return the rows of the next answer, columns by name; none for a statement without a result."""
         self._next_seq_id, self._ends_s = 1, None
-        self._read_query_result()
-        result = self._result
+        self._result = None
+        result = _Result(self)
+        result.read()
+        self._result = result
         while self._result.has_next:
             self.next_result()  # Further results of a procedure are ignored.
         names = [column.name for column in result.fields] if result.rows is not None else []

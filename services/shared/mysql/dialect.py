@@ -35,6 +35,8 @@ _CHANNEL_OPTIONS: Final = {
 _GENERATES_KEYS: Final = (8, 0, 32)
 MASK: Final = "'***'"
 """Placeholder for a secret in a text that is shown."""
+_ESCAPES: Final = str.maketrans({"'": "''", "\\": "\\\\", "\0": r"\0", "\n": r"\n", "\r": r"\r", "\t": r"\t"})
+_QUOTED: Final = re.compile(r"(?P<keyword>PASSWORD = |IDENTIFIED BY )?(?P<quoted>'(?:[^']|'')*'|`[^`]*`)")
 
 
 @lru_cache(maxsize=256)
@@ -53,10 +55,11 @@ def flavor_of(version: str, version_comment: str) -> Flavor:
 
 
 def literal(text: str) -> str:
-    """Return a string literal for any SQL mode; raise `ValueError` for a backslash or a control character."""
-    if "\\" in text or any(ord(character) < 32 for character in text):
-        raise ValueError("a backslash or a control character cannot be quoted safely")
-    return "'" + text.replace("'", "''") + "'"
+    """Return a string literal for primacy's sessions, whose SQL mode lacks `NO_BACKSLASH_ESCAPES`.
+
+    In that mode it ends at the same place, but a text with a backslash or a line break has another value.
+    """
+    return f"'{text.translate(_ESCAPES)}'"
 
 
 def identifier(name: str) -> str:
@@ -65,7 +68,7 @@ def identifier(name: str) -> str:
 
 
 def account(name: str) -> str:
-    """Return the quoted name of an account, shown by servers as `user@host`; raise `ValueError` like `literal`."""
+    """Return the quoted name of an account, shown by servers as `user@host`."""
     user, _, host = name.rpartition("@")
     return f"{literal(user)}@{literal(host)}"
 
@@ -79,18 +82,20 @@ class Statement:
 
     def sql(self) -> str:
         """Return the statement for the server, including the secret: never log it."""
-        return self.text if self._secret is None else self.text.replace(MASK, _quote_any(self._secret))
+        if (secret := self._secret) is None:
+            return self.text
+
+        def filled(match: re.Match[str]) -> str:  # A name that a server reports may contain the mask, too.
+            return match["keyword"] + literal(secret) if match["keyword"] and match["quoted"] == MASK else match[0]
+
+        return _QUOTED.sub(filled, self.text)
 
     def hidden(self, text: str) -> str:
         """Return a text from elsewhere with the secret replaced."""
-        return text.replace(self._secret, "***") if self._secret else text
+        return text.replace(literal(self._secret)[1:-1], "***").replace(self._secret, "***") if self._secret else text
 
     def __str__(self) -> str:
         return self.text
-
-
-def _quote_any(text: str) -> str:
-    return "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,7 @@ def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, 
             "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"  # noqa: S608
             f" WHERE PRIVILEGE_TYPE = {literal(exempting_privilege(dialect))} ORDER BY GRANTEE"
         )
-    users = sorted(filter(_plain, replication_users))
+    users = sorted(filter(None, replication_users))
     if users:
         listed = ", ".join(map(literal, users))
         asked[USERS] = f"SELECT User AS user, Repl_slave_priv AS granted FROM mysql.user WHERE User IN ({listed})"  # noqa: S608
@@ -109,7 +109,3 @@ def select_hosts(user: str) -> str:
 def show_grants(user: str, host: str) -> str:
     """Return the statement that shows the privileges of another account."""
     return f"SHOW GRANTS FOR {literal(user)}@{literal(host)}"
-
-
-def _plain(user: str) -> bool:
-    return bool(user) and "\\" not in user and user.isprintable()

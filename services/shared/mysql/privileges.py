@@ -122,7 +122,7 @@ def grant_statement(privileges: Sequence[str], account: str) -> str:
 
 
 def account_statements(account: str, password: str, tasks: Sequence[Task]) -> list[str]:
-    """Return the statements that create an account (`user@host`) for some tasks; errors as in `accounts_script`."""
+    """Return the statements that create an account (`user@host`) for some tasks."""
     # MariaDB skips comments with a version of MySQL from 5.7 on, and MySQL skips those with an `M`.
     flavors = {"/*!80000": Dialect.of_session("8.0.33"), "/*M!100500": Dialect.of_session("10.11.0-MariaDB")}
     statements = [f"CREATE USER {quoted_account(account)} IDENTIFIED BY {literal(password)}"]
@@ -139,9 +139,8 @@ def accounts_script(reader: tuple[str, str], recovery: tuple[str, str]) -> str:
     Args:
         reader: Discovery's account as `user@host`, and its password.
         recovery: The same for recovery.
-
-    Raises:
-        ValueError: A name or a password cannot be quoted.
     """
     statements = (*account_statements(*reader, READER_TASKS), *account_statements(*recovery, INSTALLED_TASKS))
+    if any("\\" in statement for statement in statements):  # The script runs in an operator's session.
+        statements = ("SET SESSION sql_mode = ''", *statements)
     return "".join(f"{statement};\n" for statement in statements)

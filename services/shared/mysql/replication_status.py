@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.dialect import Dialect
 from services.shared.topology.channel import (
     ApplierWorker,
     BinlogPosition,
@@ -153,7 +153,7 @@ def _channel(row: Row) -> ReplicationChannel:
     lag = _renamed(row, "Seconds_Behind_Source")
     using_gtid = _text(row.get("Using_Gtid"))
     return ReplicationChannel(
-        name=_quotable(row.get("Channel_Name") or row.get("Connection_name")),
+        name=_text(row.get("Channel_Name") or row.get("Connection_name")),
         source=InstanceKey.reported(_text(_renamed(row, "Source_Host")), _number(_renamed(row, "Source_Port"))),
         source_uuid=_text(_renamed(row, "Source_UUID")).lower()[:_UUID_LENGTH],
         source_server_id=_number(row.get("Master_Server_Id")) if using_gtid else 0,
@@ -186,20 +186,6 @@ def _text(value: object) -> str:
     return "" if value is None else str(value)
 
 
-def _quotable(value: object) -> str:
-    """Return the name of a channel or of a binary log, which recoveries write into statements.
-
-    Raises:
-        ValueError: It cannot be quoted safely, so no recovery could include this server.
-    """
-    text = _text(value)
-    try:
-        literal(text)
-    except ValueError as error:
-        raise ValueError(f"{text[:80]!r} is the name of a replication channel or binary log: {error}") from None
-    return text
-
-
 def _without_space(value: object) -> str:
     return "".join(_text(value).split())
 
@@ -224,7 +210,7 @@ def _period(value: object) -> timedelta | None:
 
 
 def _position(file: object, position: object) -> BinlogPosition | None:
-    return BinlogPosition(_quotable(file), _count(position) or 0) if _text(file) else None
+    return BinlogPosition(_text(file), _count(position) or 0) if _text(file) else None
 
 
 SELECT_CONNECTIONS: Final = "SELECT * FROM performance_schema.replication_connection_configuration"
@@ -244,7 +230,7 @@ _LISTS: Final = {
     "REPLICATE_REWRITE_DB": "rewrite_databases",
 }
 """Kinds of filters as MySQL names them. The columns of both flavors' status have the same names in another case."""
-_REWRITE: Final = re.compile(r"\(([^)]*)\)")
+_REWRITES: Final = re.compile(r"\(([^,]*,[^,]*)\)(?:,|\Z)")
 
 
 def select_filters(dialect: Dialect) -> str:
@@ -361,9 +347,13 @@ def _filter_lists(row: Row) -> dict[str, tuple[str, ...]]:
 
 
 def _rules(kind: str, text: str) -> tuple[str, ...]:
-    if kind == "REPLICATE_REWRITE_DB" and "(" in text:
-        return tuple("->".join(part.strip() for part in pair.split(",")) for pair in _REWRITE.findall(text))
-    return tuple(part.strip() for part in text.split(",") if part.strip())
+    """Split a list that the server has joined with commas; it quotes no name, and spaces belong to the names.
+
+    A name with a comma therefore gives fragments: see `ReplicationFilters.ambiguous_rules`.
+    """
+    if kind == "REPLICATE_REWRITE_DB" and text and not _REWRITES.sub("", text):
+        return tuple(pair.replace(",", "->") for pair in _REWRITES.findall(text))
+    return tuple(filter(None, text.split(",")))
 
 
 def _status_settings(known: ChannelSettings, row: Row) -> ChannelSettings:

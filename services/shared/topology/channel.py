@@ -98,6 +98,13 @@ class ReplicationFilters:
     ignore_domain_ids: tuple[int, ...] = ()
     ignore_server_ids: tuple[int, ...] = ()
 
+    @property
+    def ambiguous_rules(self) -> list[str]:
+        """The rules that are evidently only a part of one: servers list names without quotes, joined with commas."""
+        tables = (*self.do_tables, *self.ignore_tables, *self.wild_do_tables, *self.wild_ignore_tables)
+        rewrites = (rule for rule in self.rewrite_databases if rule.count("->") != 1)
+        return [*(rule for rule in tables if "." not in rule), *rewrites]
+
 
 @dataclass(frozen=True, slots=True)
 class ChannelSettings:

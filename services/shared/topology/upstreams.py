@@ -6,6 +6,7 @@ a source for all rules, and the server from which it imports is neither probed n
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import astuple
 
@@ -98,7 +99,7 @@ def command_for(verb: str, cluster: object, channel: ReplicationChannel) -> str:
 
 def channel_option(name: str) -> str:
     """Return what follows the argument of a command to select a channel."""
-    return f" --channel {name}" if name else ""
+    return f" --channel {shlex.quote(name)}" if name else ""
 
 
 def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequence[Instance]) -> str:
@@ -109,6 +110,11 @@ def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequen
         return f"it replicates without GTIDs, and only this server knows its position: set {option}"
     if settings is not None and settings.source_auto_failover:
         return "it changes its source by itself: set SOURCE_CONNECTION_AUTO_FAILOVER = 0"
+    if settings is not None and settings.filters is not None and (rules := settings.filters.ambiguous_rules):
+        return (
+            f"the server shows its filters without quotes, so {rules[0]!r} could not be restored: in place of a name"
+            " with a comma, use a wildcard rule with `_` for it"
+        )
     for member in members:
         if member.replicating and (start := _lacking_start(channel, server, member)):
             variable = "gtid_slave_pos" if is_mariadb else "gtid_purged"

@@ -85,8 +85,17 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
             await eventually(partial(_has_imported, server, source), within=20)
         assert not await fleet["p"].query("SHOW DATABASES LIKE 'private'")
 
+        await operator.run("roll shop -- true")
+        await operator.await_roles("shop", {"p": "replica", "a": "primary"})
+        assert await _is_importing(fleet["a"])
+        (status,) = await fleet["a"].query(
+            "SHOW REPLICA STATUS" if flavor is Flavor.MYSQL else "SHOW ALL SLAVES STATUS"
+        )
+        assert status["Replicate_Wild_Ignore_Table"] == r"private.%,mysql.rds\_%"
+        assert "switchover" in await operator.run("recoveries")
+
         await operator.run("upstream remove shop")
-        assert not await _channels(fleet["p"])
+        assert not await _channels(fleet["a"])
         assert account.password not in str(await node.recoveries())
 
 

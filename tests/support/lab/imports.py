@@ -19,14 +19,15 @@ async def make_outside_source(source: LabInstance, members: Sequence[LabInstance
 
 
 async def start_import(primary: LabInstance, source: LabInstance) -> None:
-    """Start the channel `legacy`, which ignores the database `private`."""
+    """Start the channel `legacy`, which ignores the database `private`, and the tables of Amazon RDS."""
     account = source.credentials.replication
     if primary.flavor is Flavor.MYSQL:
         await primary.execute(
             f"CHANGE REPLICATION SOURCE TO SOURCE_HOST='{source.host}', SOURCE_PORT={source.port},"
             f" SOURCE_USER='{account.user}', SOURCE_PASSWORD='{account.password}', SOURCE_AUTO_POSITION=1,"
             " GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1 FOR CHANNEL 'legacy'",
-            "CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE = ('private.%') FOR CHANNEL 'legacy'",
+            r"CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE = ('private.%', 'mysql.rds\_%')"
+            " FOR CHANNEL 'legacy'",
             "START REPLICA FOR CHANNEL 'legacy'",
         )
     else:
@@ -35,6 +36,6 @@ async def start_import(primary: LabInstance, source: LabInstance) -> None:
             f" MASTER_USER='{account.user}', MASTER_PASSWORD='{account.password}', MASTER_USE_GTID=slave_pos,"
             " MASTER_CONNECT_RETRY=1, MASTER_SSL=0",
             "SET default_master_connection = 'legacy'",
-            "SET GLOBAL replicate_wild_ignore_table = 'private.%'",
+            r"SET GLOBAL replicate_wild_ignore_table = 'private.%,mysql.rds\_%'",
             "START SLAVE 'legacy'",
         )

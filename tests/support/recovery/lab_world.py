@@ -311,6 +311,7 @@ class Meddler:
         self.details = executor.details
         self.software = executor.software
         self.privileged_clients = executor.privileged_clients
+        self.uncloned_tables = executor.uncloned_tables
         self.keep_sessions = executor.keep_sessions
         self.await_answer = executor.await_answer
         self.running = executor.running

@@ -170,13 +170,6 @@ def test_source_may_be_named_with_a_position(dialect: Dialect, expected: str) ->
     assert expected in change_source(dialect, ChannelConfig(SOURCE, position=BinlogPosition("b.7", 42))).sql()
 
 
-@pytest.mark.parametrize("path", ["/a\\b", "/a\nb"])
-def test_setting_that_cannot_be_written_is_refused(path: str) -> None:
-    settings = ChannelSettings(tls_profile=TlsProfile(ca_file=path))
-    with pytest.raises(ValueError, match="cannot be quoted"):
-        change_source(MYSQL, ChannelConfig(SOURCE, settings=settings))
-
-
 def test_account_that_is_none_is_refused() -> None:
     with pytest.raises(ValueError, match="not an account"):
         change_source(MYSQL, ChannelConfig(SOURCE, settings=ChannelSettings(privilege_checks_user="a; DROP USER b")))

@@ -213,8 +213,5 @@ def test_flavor_is_told_by_what_the_server_says(version: str, comment: str, flav
     assert flavor_of(version, comment) is flavor
 
 
-def test_literal_is_read_alike_in_every_sql_mode() -> None:
-    assert literal("it's") == "'it''s'"
-    for text in ("a\\b", "a\nb"):
-        with pytest.raises(ValueError, match="cannot be quoted"):
-            literal(text)
+def test_literal_stays_on_one_line() -> None:
+    assert literal("it's rds\\_%\n") == r"'it''s rds\\_%\n'"

@@ -224,10 +224,8 @@ def test_mariadb_channel_was_heard_when_a_counter_moved() -> None:
 
 @pytest.mark.parametrize("column", ["Channel_Name", "Source_Log_File", "Relay_Source_Log_File"])
 @pytest.mark.parametrize("name", ["a\\b", "a\nb"])
-def test_name_that_no_statement_can_contain_is_refused(column: str, name: str) -> None:
-    """MySQL accepts such names, and a recovery that includes the server could not be planned."""
-    with pytest.raises(ValueError, match="cannot be quoted safely"):
-        channels_from_rows([{**MYSQL_8_4, column: name}])
+def test_any_name_is_read(column: str, name: str) -> None:
+    assert repr(name) in repr(channels_from_rows([{**MYSQL_8_4, column: name}]))
 
 
 def test_more_channels_than_a_server_can_have_are_refused() -> None:

@@ -143,7 +143,7 @@ class _Model:
         if step.kind is StepKind.FENCE and server.stalled:
             return FenceResult(number, StepState.FAILED, error="it cannot commit", locked_out=True)
 
-        _ = step.statements  # Raises ValueError for a name that cannot be quoted, as the execution would.
+        _ = step.statements  # Raises ValueError for a malformed setting, as the execution would.
         server = self.changed[server.key] = step.apply(server)
         match step.kind:
             case StepKind.FENCE:

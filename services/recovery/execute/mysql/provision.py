@@ -58,7 +58,7 @@ async def provision(
     except (MysqlError, ValueError) as error:
         problem = str(error)
         for password in filter(None, (recovery.current_password(), reader.current_password())):
-            problem = problem.replace(f"'{password}'", MASK)  # A syntax error quotes its statement.
+            problem = problem.replace(literal(password), MASK)  # A syntax error quotes its statement.
         raise WorkRefused(f"{endpoint} could not be prepared as {login.user}: {problem}") from None
     finally:
         threads.shutdown(wait=False)
