@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
@@ -70,7 +71,8 @@ def _recreate(server: LabInstance, text: str) -> bool:
     """Create a channel, let primacy replace it, and compare; return False if it cannot exist, or would be refused."""
     with closing(server.connect()) as operator, operator.cursor() as cursor, _session(server) as session:
         is_valid = False
-        for name in (f"c{text}c", "plain"):  # Names of channels become names of files, so fewer texts are valid.
+        # The name of a channel is part of file names. MariaDB cuts it at a NUL, and keeps only three bytes of UTF-8.
+        for name in (f"c{text}c".replace("\0", "").replace("😀", ""), "plain"):
             try:
                 for statement in _creation(text, server.flavor, name):
                     cursor.execute(statement)
@@ -114,14 +116,11 @@ async def test_literal_has_the_value_of_its_text(lab: Lab, flavor: Flavor) -> No
 
 
 async def test_bytes_that_are_not_utf8_do_not_hide_a_server(lab: Lab, flavor: Flavor) -> None:
-    server = await _server(lab, flavor)
+    """Statements reject such bytes, but an option file does not."""
+    latin1 = os.fsdecode(b"caf\xe9")
+    (server,) = await lab.deploy("p", flavor=flavor, options=[f"--replicate-ignore-db={latin1}"])
     change = "MASTER TO MASTER_" if flavor is Flavor.MARIADB else "REPLICATION SOURCE TO SOURCE_"
-    with closing(server.connect()) as operator, _session(server) as session:
-        operator.query("SET NAMES binary")
-        operator.query(f"CHANGE {change}HOST = 'elsewhere'")
-        operator.query(f"CHANGE {change}SSL_CA = '/caf\xe9\xff.pem'".encode("latin1"))  # type: ignore[arg-type]
-        session.query("SET character_set_results = NULL")  # As a server or proxy that converts nothing.
-
+    await server.execute(f"CHANGE {change}HOST = 'elsewhere'")
+    with _session(server) as session:
         (channel,) = session.read_settings(session.read_server(Instance(session.key))).channels
-
-    assert "/caf" in str(channel.settings)
+    assert "caf" in str(channel.settings)

@@ -107,6 +107,7 @@ def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:
     far, near = sibling("a", data_center="west"), sibling("r")
     made = clone(former(103), present(), far, near)
     assert [step for step in steps(made) if step != "verify n"] == [
+        "inventory r",
         "prepare p",
         "prepare r",
         "fence p",
@@ -114,16 +115,17 @@ def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:
         "fence p",
         "copy p",
         "fence p",
+        "compare p",
         "attach p",
     ]
-    assert made.steps[0].source == near.key
-    assert clone(former(103), present(), far).steps[0].source == far.key
-    assert clone(former(103), present()).steps[0].source == N
+    assert made.steps[0].instance == near.key
+    assert clone(former(103), present(), far).steps[0].instance == far.key
+    assert clone(former(103), present()).steps[0].instance == N
     assert not any("IDENTIFIED BY" in sql and "'***'" not in sql for step in made.steps for sql in step.statements)
 
 
 def test_no_copy_is_taken_of_a_replica_with_unread_filters() -> None:
-    assert clone(former(103), present(), sibling(settings=None)).steps[0].source == N
+    assert clone(former(103), present(), sibling(settings=None)).steps[0].instance == N
 
 
 def test_no_copy_is_taken_of_who_is_not_healthy_or_of_another_version() -> None:
