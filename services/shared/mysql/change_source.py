@@ -143,8 +143,7 @@ def _positioning(dialect: Dialect, config: ChannelConfig) -> list[str]:
     if not dialect.mariadb:
         return [f"{word}_AUTO_POSITION = 1"]
     using = config.using_gtid.lower()
-    if using not in _GTID_WORDS:
-        raise ValueError(f"{config.using_gtid!r} is no value of MASTER_USE_GTID")
+    assert using in _GTID_WORDS, using
     return [f"MASTER_USE_GTID = {using}"]
 
 

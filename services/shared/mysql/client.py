@@ -87,6 +87,7 @@ class Client(_Connection):  # type: ignore[misc]
     restart.
     """
 
+    _result: Any
     _ssl_required: bool
     _auth_plugin_name: str
     _next_seq_id: int

@@ -57,9 +57,15 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
         assert "is not blank" in await operator.run(add, code=1)
 
         await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
+        await fleet["p"].execute("CREATE TABLE shop.old (id INT) ENGINE=MyISAM", "INSERT shop.old VALUES (1), (2), (3)")
+        await fleet.caught_up()
+        assert "shop.old" in await operator.run(add, code=1)
+
+        await fleet["p"].execute("ALTER TABLE shop.old ENGINE=InnoDB")
+        await fleet.caught_up()
         async with supervised(blank):
             assert "is in service" in await operator.run(add)
-        assert await blank.query("SHOW DATABASES LIKE 'shop'")
+        assert len(await blank.query("SELECT id FROM shop.old")) == 3
         assert "secret-of-boss" not in f"{await suite.node(1).audit_records()}{suite.logs()}"
 
 

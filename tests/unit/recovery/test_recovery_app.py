@@ -30,17 +30,7 @@ from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
-from tests.support.recovery.topologies import (
-    CLUSTER,
-    READ,
-    P,
-    key,
-    mariadb_primary,
-    mariadb_replica,
-    primary,
-    record_of,
-    replica,
-)
+from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, record_of, replica
 
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
 
@@ -109,14 +99,15 @@ async def test_finding_without_a_candidate_is_blocked_and_not_registered() -> No
 
 
 async def test_error_in_a_plan_blocks_that_recovery_and_ends_nothing_else() -> None:
-    unfit = (mariadb_replica(name, using_gtid="Unheard_Of") for name in "ab")  # No statement can contain this mode.
-    fleet = FakeFleet(mariadb_primary(), *unfit)
+    unfit = replica("a")
+    unfit = replace(unfit, channels=(replace(unfit.channels[0], name=b"a"),))  # type: ignore[arg-type]  # A defect.
+    fleet = FakeFleet(primary(), unfit, replica("b"))
     async with running(Node(fleet)) as node:
         node.find()
         await quiet(node)
         blocked = node.app.blocked("")
         assert [each.blocker for each in blocked] == [BlockerKind.NO_PROMOTION_CANDIDATE]
-        assert "an internal error prevents a plan: ValueError" in blocked[0].reason
+        assert "an internal error prevents a plan: TypeError" in blocked[0].reason
 
 
 async def test_error_in_a_survey_ends_no_recovery() -> None:

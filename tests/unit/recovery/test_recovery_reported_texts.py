@@ -115,7 +115,7 @@ def test_channel_is_stored_in_a_recovery_and_listed(channel: ReplicationChannel,
 @given(CHANNELS, TEXTS)
 def test_server_is_published_analysed_and_shown(channel: ReplicationChannel, text: str) -> None:
     source = a_primary()
-    server = replace(a_replica("a"), version=text, data_center=text, binlog_format=text)
+    server = replace(a_replica(1), version=text, data_center=text, binlog_format=text)
     server = replace(server, channels=(replace(channel, source=source.key),), upstreams=(channel,))
     message = snapshot_to_proto(a_topology(source, server))
     topology = snapshot_from_proto(type(message).FromString(message.SerializeToString()))
