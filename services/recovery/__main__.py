@@ -106,6 +106,7 @@ def credentials(settings: RecoverySettings) -> Credentials:
         account(settings.mysql_clone_user, settings.mysql_clone_password_file),
         upstream_password=passwords,
         upstream_login=UpstreamLogins(passwords, verified_only=settings.mysql_verified_only),
+        reader_user=settings.mysql_reader_user,
     )
 
 

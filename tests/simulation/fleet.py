@@ -153,6 +153,7 @@ class Fleet:
             options,
             flushes=bool(layout.sync_binlog),
             has_filter=spec.name in scenario.filtered,
+            has_remote_administrator=layout.privileged_clients,
         )
         server.start()
         if self._chance.random() < scenario.agents.value:

@@ -440,8 +440,8 @@ class ModelSession(port.Session):
     def uncommitted(self) -> set[int]:
         return set()  # Each transaction of the model is one statement.
 
-    def oldest_write(self) -> tuple[int, timedelta] | None:
-        return None
+    def open_writes(self) -> list[port.OpenWrite]:
+        return self._look(lambda _: [])
 
     def row_lockers(self) -> set[int]:
         self._read(Ahead.ROW_LOCKERS)
@@ -478,6 +478,9 @@ class ModelSession(port.Session):
     def privileged_clients(self) -> set[str]:
         sessions = self._look(lambda server: list(server.sessions))
         return {_name(session) for session in sessions if _user(session) == Account.PRIVILEGED.name}
+
+    def remote_administrators(self) -> set[str]:
+        return {f"{Account.PRIVILEGED.name}@%"} if self._look(lambda server: server.has_remote_administrator) else set()
 
     def backup_users(self) -> set[str]:
         return {_ROOT}

@@ -57,6 +57,12 @@ async def switchover(
     start: Annotated[
         bool, typer.Option("--start/--no-start", help="Whether the old primary replicates afterwards.")
     ] = True,
+    wait_for_writes: Annotated[
+        str,
+        typer.Option(
+            "--wait-for-writes", metavar="DURATION", help="Wait this long for a long write, while others go on."
+        ),
+    ] = "",
     catch_up: CatchUpOption = "",
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
@@ -74,7 +80,9 @@ async def switchover(
     and the old primary accepts writes again. Exit code 0 if it succeeded, 5 if a server does not replicate from the new
     primary, 1 if it failed or was cancelled; `stall` is the time during which applications could not commit.
     """
-    wait_s = parse_seconds(wait_timeout) if wait else None
+    # The new primary needs about as long to apply a long write.
+    writes_s = 2 * parse_seconds(wait_for_writes) if wait_for_writes else 0
+    wait_s = parse_seconds(wait_timeout) + writes_s if wait else None
     request = pb.StartSwitchoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
@@ -82,6 +90,7 @@ async def switchover(
         standby="" if ":" in successor else successor,
         choose_successor=choose,
         start_replication=start,
+        wait_for_writes=parse_optional_span(wait_for_writes),
         catch_up_timeout=parse_optional_span(catch_up),
         owner=requester(),
         reason=reason,

@@ -25,11 +25,13 @@ class Command:
     Attributes:
         recovery: The recovery when the step began.
         instance: The server to change or read, as last read; None: the step has no server.
+        was_primary: FENCE and ATTACH: False if the server is known to be no former primary.
     """
 
     step: Step
     recovery: Recovery
     instance: Instance | None = None
+    was_primary: bool = True
 
     @property
     def source(self) -> InstanceKey:

@@ -529,7 +529,8 @@ class ChangeSource(Operation, frozen=True):
         return (self.of(channel, channel.source, position, delay, keep_position=self.config.keep_position),)
 
     def discards_relay_log(self, before: Instance) -> bool:
-        return True
+        channel = channel_named(before, self.config.name)
+        return not (self.config.keep_position and channel is not None and channel.sql_state is ThreadState.ON)
 
 
 class ConnectUpstream(ChangeSource, frozen=True, kw_only=True):
@@ -773,6 +774,16 @@ class Kill(Operation, frozen=True):
         return (f"{'KILL' if self.whole_session else 'KILL QUERY'} {self.connection_id:d}",)
 
 
+class KillEach(Operation, frozen=True):
+    """Kills sessions, also those that follow one which has ended already."""
+
+    repeatable: ClassVar[bool] = False
+    connection_ids: tuple[int, ...]
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return sql_of(map(Kill, self.connection_ids), dialect)
+
+
 class KillIdle(Operation, frozen=True):
     """Kills sessions, each only if it has received no command since it was read. The server checks that itself.
 
@@ -861,6 +872,14 @@ class WaitForClients(Wait, frozen=True):
         return "has closed each application session between two transactions"
 
 
+class WaitForLongWrites(Wait, frozen=True):
+    """Waits until a primary has no write that would delay a block, or that a kill would cost much work."""
+
+    @property
+    def goal(self) -> str:
+        return "has no long write"
+
+
 class WaitForReplication(Wait, frozen=True):
     """Waits until both threads run."""
 
@@ -869,6 +888,26 @@ class WaitForReplication(Wait, frozen=True):
     @property
     def goal(self) -> str:
         return f"replicates from {self.source}"
+
+
+class WaitForLogin(Wait, frozen=True):
+    """Waits until a source has accepted the IO thread, even if it cannot send from the requested position."""
+
+    source: InstanceKey
+
+    @property
+    def goal(self) -> str:
+        return f"has logged in to {self.source}"
+
+
+class WaitForSource(Wait, frozen=True):
+    """Waits until the next source of a channel has executed all that the stopped channel has received."""
+
+    source: InstanceKey
+
+    @property
+    def goal(self) -> str:
+        return f"has nothing that {self.source} lacks"
 
 
 class WaitForApplier(Wait, frozen=True):

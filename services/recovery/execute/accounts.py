@@ -57,6 +57,7 @@ class Credentials:
         promoted: Accounts of channels that a promotion deleted, by cluster ID. In memory only: with two servers, there
             is no other copy with which the former primary could replicate.
         upstream_login: Returns why a source does not accept the password with a name; empty if it does.
+        reader_user: The account of discovery; empty: it uses that of recovery.
     """
 
     query: str = ""
@@ -65,3 +66,4 @@ class Credentials:
     promoted: dict[str, ReplicationAccount] = field(default_factory=dict, repr=False)
     upstream_password: Callable[[str], str] = field(default_factory=UpstreamPasswords)
     upstream_login: Callable[[ChannelConfig, str, Dialect], str] = lambda *_: "no login was tried"
+    reader_user: str = ""

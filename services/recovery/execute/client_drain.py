@@ -1,38 +1,59 @@
-"""Ends the sessions of applications between their transactions, before a switchover blocks writes. Runs in a thread.
+"""Ends the sessions of applications before a switchover blocks writes. Runs in a thread.
 
 Routers hold new connections back meanwhile, but cannot move a session. A pool that validates its connections replaces
 a closed one without an error, unless it is closed between the validation and the first statement. So a session is
 closed only after it has been quiet for a while. That time shrinks, because a busy session would otherwise stay open.
+
+What remains at the deadline is closed before the server becomes read-only: its transaction then fails once. Left open,
+a pooled session would pass each validation, and fail each write.
+
+A killed write is rolled back, and the server cannot become read-only before that has ended. So a switchover leaves a
+long write alone: it waits for it while the server is writable, or gives up.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from itertools import chain, repeat
 from typing import Final
 
-from services.recovery.core.operations import KillIdle
-from services.recovery.execute.session import NO_SUCH_SESSION
+from services.recovery.core.operations import KillEach, KillIdle
+from services.recovery.execute.session import MAY_NOT_KILL, NO_SUCH_SESSION, ApplicationSession, OpenWrite
 from services.recovery.execute.steps import AnyWork, describe
+from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s, sleep
 
 _QUIET_S: Final = (0.02, 0.01, 0.01, 0.005, 0.005, 0.002)
 """The time of each round; the last is repeated. The first also lets the announcement reach the routers."""
+_QUIET_AFTER_PING_S: Final = 0.3
+"""A pool pings at a checkout, and a statement follows as soon as its thread runs; it also pings idle connections."""
 _ADMITTING_ROUNDS: Final = 4
 """Later sessions are not waited for: their clients connect directly, and would return after each kill."""
 _MOST_KILLS: Final = 200
 _KILLS_BOUND: Final = timedelta(seconds=1)
+_MOST_ROWS_TO_UNDO: Final = 10_000
+"""InnoDB rolls back about 100,000 rows a second, and a tenth of that on a busy host."""
+_SETTLED: Final = timedelta(seconds=1)
+"""A write that is younger will probably end during the drain."""
 
 
 def drain_clients(work: AnyWork, timeout: timedelta) -> str:
-    """Return, as part of an outcome, how the sessions have ended; those that outlast the timeout are left open.
+    """Close sessions between their transactions until a deadline; return how many, as part of an outcome.
 
     Raises:
         GivenUp, LeaseLost: The wait was interrupted.
         MysqlError: The server did not respond.
     """
     began_s, awaited = monotonic_s(), set[int]()
+    first_seen_s: dict[tuple[int, int], float] = {}
+
+    def may_close(session: ApplicationSession) -> bool:
+        quiet_s = monotonic_s() - first_seen_s.setdefault((session.id, session.activity), monotonic_s())
+        is_checked_out = session.has_pinged and session.age <= _SETTLED and quiet_s < _QUIET_AFTER_PING_S
+        return not (session.is_busy or session.closes_itself or is_checked_out)
+
     try:
         for number, quiet_s in enumerate(chain(_QUIET_S, repeat(_QUIET_S[-1]))):
             work.guard.wait_on()
@@ -45,8 +66,7 @@ def drain_clients(work: AnyWork, timeout: timedelta) -> str:
             if is_over or monotonic_s() - began_s >= timeout.total_seconds():
                 break
             sleep(quiet_s)
-            idle = [session for session in remaining if not (session.is_busy or session.closes_itself)]
-            if idle:
+            if idle := list(filter(may_close, remaining)):
                 _kill(work, KillIdle(tuple((session.id, session.activity) for session in idle[:_MOST_KILLS])))
     except (PrivilegeMissing, StatementFailed) as error:
         return f"clients were not drained: {describe(error)}"
@@ -54,9 +74,52 @@ def drain_clients(work: AnyWork, timeout: timedelta) -> str:
     return f"drained {len(awaited) - len(remaining)} of {len(awaited)} sessions in {elapsed_ms:.0f} ms"
 
 
-def _kill(work: AnyWork, kill: KillIdle) -> None:
+def close_sessions(work: AnyWork) -> int:
+    """Kill all sessions of applications, whatever they do; return their number. Discovery keeps its own."""
+    reader = work.credentials.reader_user
+    sessions = [client.id for client in work.clients() if client.is_application and client.user != reader]
+    kill_each(work, sessions)
+    return len(sessions)
+
+
+def kill_each(work: AnyWork, connection_ids: Sequence[int]) -> None:
+    for first in range(0, len(connection_ids), _MOST_KILLS):
+        _kill(work, KillEach(tuple(connection_ids[first : first + _MOST_KILLS])))
+
+
+def _kill(work: AnyWork, kill: KillIdle | KillEach) -> None:
     try:
         work.send(kill, _KILLS_BOUND)
     except StatementFailed as error:
-        if error.number != NO_SUCH_SESSION:  # The next round closes the sessions after that one.
+        if error.number not in (NO_SUCH_SESSION, MAY_NOT_KILL):
             raise
+
+
+def await_long_writes(work: AnyWork, timeout: timedelta) -> str:
+    """Wait for a moment without a long write, while all writes go on; return the one that remains, or nothing.
+
+    Raises:
+        GivenUp, LeaseLost: The wait was interrupted.
+        MysqlError: The server did not respond.
+    """
+    obstacle = ""
+    for _ in polls(timeout):
+        work.guard.wait_on()
+        writes = [write for write in work.session.open_writes() if write.age >= _SETTLED]
+        old = (_described(write) for write in writes if write.age >= work.limits.long_transaction)
+        if not (obstacle := why_not_killable(writes) or next(old, "")):
+            break
+        work.session.progress = f"waiting, while other writes go on: {obstacle}"
+    return obstacle
+
+
+def why_not_killable(writes: Iterable[OpenWrite]) -> str:
+    """Return the write that cannot be undone at all, or not at once; empty if all of them can."""
+    by_size = sorted(writes, key=lambda write: (write.is_transactional, -write.row_count))
+    is_costly = sum(write.row_count for write in by_size) > _MOST_ROWS_TO_UNDO
+    return _described(by_size[0]) if by_size and (is_costly or not by_size[0].is_transactional) else ""
+
+
+def _described(write: OpenWrite) -> str:
+    what = f"without a commit (rows: {write.row_count})" if write.is_transactional else "in one statement"
+    return f"session {write.id} has been changing data for {write.age.total_seconds():.0f} s {what}"

@@ -31,8 +31,10 @@ from services.recovery.core.operations import (
     Threads,
     Wait,
     WaitForAnonymous,
+    WaitForLogin,
     WaitForPosition,
     WaitForReplication,
+    WaitForSource,
     WaitForTransactions,
     channel_named,
 )
@@ -66,6 +68,8 @@ BACKED_UP: Final = 3857
 """An applier cannot be stopped while a session holds `LOCK INSTANCE FOR BACKUP`."""
 _NO_KEY: Final = 2061
 """The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
+_POSITION_REFUSED: Final = (1236, 13114)
+"""The source has accepted the login, but cannot send from the requested position."""
 
 Starter = Callable[[AnyWork, Operations], object]
 """Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
@@ -225,6 +229,14 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     if isinstance(wait, WaitForReplication):
         _await_replication(work, wait, channel)
         return
+    if isinstance(wait, WaitForLogin):
+        after = await_replicating(work, wait.source, wait.timeout, is_reached=_has_logged_in)
+        if after is None or not _has_logged_in(after):
+            raise StepFailed(thread_errors(after))
+        return
+    if isinstance(wait, WaitForSource):
+        _await_source(work, wait)
+        return
     if isinstance(wait, ObserveWorkload):
         _observe_workload(work, wait)
         return
@@ -243,6 +255,25 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     elif channel is not None and channel.replicating:
         cause = f"{late}; it lags, or a lock blocks its applier"
     raise StepFailed(f"the wait until it {wait.goal} failed: {cause}")
+
+
+def _has_logged_in(channel: ReplicationChannel) -> bool:
+    """Return whether a source has answered the request for its log; the IO thread is shown as running before that."""
+    return channel.io_errno in _POSITION_REFUSED or (channel.io_state is ThreadState.ON and bool(channel.read_position))
+
+
+def _await_source(work: AnyWork, wait: WaitForSource) -> None:
+    channel = channel_named(work.read(), wait.channel)
+    if channel is None:
+        raise StepFailed(thread_errors(None))
+    with work.reader(wait.source) as source:
+        for _ in polls(wait.timeout):
+            work.guard.wait_on()
+            if has_executed(source.read_server(Instance(wait.source)), channel.received_gtid_set):
+                return
+    raise StepFailed(
+        f"it has transactions that {wait.source} has not applied within {wait.timeout.total_seconds():g} s"
+    )
 
 
 def _observe_workload(work: AnyWork, wait: ObserveWorkload) -> None:
@@ -287,14 +318,18 @@ def _change_receiver(work: AnyWork, channel: str, change: Operation) -> None:
 
 
 def await_replicating(
-    work: AnyWork, source: InstanceKey, timeout: timedelta, start: Starter = Work.send_all
+    work: AnyWork,
+    source: InstanceKey,
+    timeout: timedelta,
+    start: Starter = Work.send_all,
+    is_reached: Callable[[ReplicationChannel], bool] = lambda channel: channel.replicating,
 ) -> ReplicationChannel | None:
-    """Return the channel from a source with its settings once both threads run, or as it is when the wait ends."""
+    """Return the channel from a source with its settings once it has connected, or as it is when the wait ends."""
     channel, may_request_key = None, work.settings.connection.channels_may_request_keys
     for _ in polls(timeout):
         state = work.read()
         channel = channel_from(state, source)
-        if channel is not None and channel.replicating:
+        if channel is not None and is_reached(channel):
             return channel_from(work.session.read_settings(state), source)
         if channel is None or why_not_applying(state, source):
             break

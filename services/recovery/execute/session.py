@@ -56,7 +56,7 @@ _KILL_EFFECT: Final = timedelta(milliseconds=100)
 """A kill waits for no lock, so the lease alone covers it: a long wait for an applier outlasts the hold of its step."""
 _LOCK_TIMEOUT: Final = timedelta(seconds=6)
 NO_SUCH_SESSION: Final = 1094
-_MAY_NOT_KILL: Final = 1095
+MAY_NOT_KILL: Final = 1095
 """MySQL: only an account with `SYSTEM_USER` can kill the sessions of one that has it, such as root."""
 
 
@@ -108,6 +108,7 @@ class ApplicationSession(NamedTuple):
         is_busy: It runs a statement, or may have an open transaction.
         age: Time in its present state, in whole seconds.
         closes_itself: It belongs to one of primacy's clients, which close their connections during a drain.
+        has_pinged: Its last command was a ping, with which pools validate a connection. MariaDB does not show this.
     """
 
     id: int
@@ -115,6 +116,22 @@ class ApplicationSession(NamedTuple):
     is_busy: bool
     age: timedelta = timedelta()
     closes_itself: bool = False
+    has_pinged: bool = False
+
+
+class OpenWrite(NamedTuple):
+    """The changes that a session has not committed.
+
+    Attributes:
+        age: Since the first of them, in whole seconds.
+        row_count: Rows that a rollback would restore.
+        is_transactional: False: a statement that changes a definition, or a table without transactions.
+    """
+
+    id: int
+    age: timedelta
+    row_count: int = 0
+    is_transactional: bool = True
 
 
 class Applier(NamedTuple):
@@ -331,7 +348,7 @@ class Session(ABC):
         try:
             self.send(Kill(connection_id), guard, _KILL_EFFECT, _KILL_BOUND)
         except StatementFailed as error:
-            if error.number not in (NO_SUCH_SESSION, _MAY_NOT_KILL):
+            if error.number not in (NO_SUCH_SESSION, MAY_NOT_KILL):
                 raise
             return False
         return True
@@ -606,7 +623,7 @@ class Session(ABC):
 
     @abstractmethod
     def application_activity(self) -> list[ApplicationSession]:
-        """Return the sessions of applications; none on a MySQL server without a performance schema."""
+        """Return the sessions of applications, without probes; none on MySQL without a performance schema."""
 
     @abstractmethod
     def has_waiting_commits(self) -> bool:
@@ -621,8 +638,8 @@ class Session(ABC):
         """Return the sessions that have changed rows and not committed."""
 
     @abstractmethod
-    def oldest_write(self) -> tuple[int, timedelta] | None:
-        """Return the session with the oldest such transaction, and its age."""
+    def open_writes(self) -> list[OpenWrite]:
+        """Return those transactions, and the writes outside any that have been running for a second."""
 
     @abstractmethod
     def row_lockers(self) -> set[int]:
@@ -661,6 +678,10 @@ class Session(ABC):
     @abstractmethod
     def privileged_clients(self) -> set[str]:
         """MariaDB: return the connected clients that `read_only` does not bind, except root and primacy."""
+
+    @abstractmethod
+    def remote_administrators(self) -> set[str]:
+        """MariaDB: return the accounts for other hosts that `read_only` may not bind, except primacy's."""
 
     @abstractmethod
     def backup_users(self) -> set[str]:

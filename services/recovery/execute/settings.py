@@ -46,7 +46,7 @@ class StepLimits:
     write_block: timedelta = timedelta(seconds=5)
     """Longest wait for the new primary while writes are blocked; then the old one is made writable again."""
     long_transaction: timedelta = timedelta(seconds=10)
-    """A switchover is refused while a transaction with changes is older than this: its rollback may take as long."""
+    """A switchover does not kill a transaction with changes that is older than this, however few they are."""
 
 
 @dataclass(frozen=True, slots=True)

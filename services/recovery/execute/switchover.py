@@ -10,11 +10,11 @@ On MariaDB, `read_only` does not apply to administrators. `tx_read_only` does, b
 of a prepared XA transaction ignores it. A global read lock blocks all of them. This session holds it from the block
 until the old primary replicates, so its position cannot change. If the session is lost, `tx_read_only` is still on.
 
-After the switchover the old primary is an ordinary replica, on which administrators can write. A client that keeps
-writing to the old address would lose these changes. So if privileged clients other than root were connected to either
-primary, or any client's write waits for the lock, `tx_read_only` is set again after the applier has started, which
-keeps its initial value. If writes wait for the lock despite `tx_read_only`, their client overrides it. Then the lock is
-kept: the server receives and acknowledges, but its applier is started only by a rejoin after that client has left.
+On an ordinary replica, administrators can write, and a client that uses the old address would lose its changes. So if
+such an account may log in from other hosts, was connected, or has a write that waits for the lock, `tx_read_only` is
+set again after the applier has started, which keeps its initial value. If writes wait for the lock despite
+`tx_read_only`, their client overrides it. Then the lock is kept: the server receives and acknowledges, but its applier
+is started only by a rejoin after that client has left.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from services.recovery.core.model.errors import GivenUp
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
+    KillSessions,
     Operations,
     RefuseAllWrites,
     SetReadLock,
@@ -47,13 +48,15 @@ from services.recovery.core.operations import (
     StartReplica,
     Threads,
     WaitForClients,
+    WaitForLongWrites,
+    WaitForTransactions,
 )
 from services.recovery.core.positions import by_position, channel_from
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.execute.applier import catch_up_by_position, reaches
-from services.recovery.execute.client_drain import drain_clients
+from services.recovery.execute.client_drain import await_long_writes, close_sessions, drain_clients, why_not_killable
 from services.recovery.execute.fence import WATCH, fence, force_read_only, how_read_only, judged, pending_fences
-from services.recovery.execute.interpreter import copied_channel
+from services.recovery.execute.interpreter import copied_channel, interpret
 from services.recovery.execute.replicas import await_connected, repoint, set_replica_side
 from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
 from services.recovery.execute.steps import (
@@ -68,7 +71,7 @@ from services.recovery.execute.steps import (
     keep_read_lock,
 )
 from services.recovery.execute.waiting import polls
-from services.shared.mysql.errors import MysqlError, StatementFailed
+from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
@@ -189,8 +192,13 @@ def _note_privileged_clients(work: AnyWork) -> None:
 
 
 def _known_privileged_clients(work: AnyWork) -> list[str]:
-    """Return the privileged clients of a former primary, or else of its successor: they may come back at any time."""
+    """Return the clients or accounts that `read_only` does not bind, and that may use a server at any time."""
     clients, successor = work.session.earlier_clients, work.command.recovery.successor
+    if not clients and work.command.was_primary:
+        try:
+            clients = work.session.remote_administrators()
+        except (PrivilegeMissing, StatementFailed):
+            return [_UNNAMED]
     if not clients and successor is not None:
         with suppress(MysqlError), work.reader(successor) as session:
             clients = session.privileged_clients()
@@ -307,13 +315,14 @@ def _still_writing(work: AnyWork) -> tuple[str, ...]:
 
 _LAST_CHECK: Final = timedelta(seconds=2)
 """Longest wait for the target to keep up again right before writes are blocked; covered by the hold of BLOCK."""
+_LEFT_ALONE: Final = ", and was left alone: wait for it with `--wait-for-writes 5m`, or kill it"
 
 
 def preflight(work: AnyWork) -> StepResult:
     """Check the requirements of a switchover on a server, or read its configuration; changes nothing."""
     if work.command.recovery.kind.reconciles:
         return work.done("read", reading=work.session.read_configuration(work.read()))
-    state = work.session.read_settings(work.read())
+    state = work.session.read_semi_sync(work.session.read_settings(work.read()))
     if lacking := work.session.missing_privileges():
         return work.failed(f"primacy's account lacks {', '.join(lacking)} there: grant it", reading=state)
     if state.key == work.command.recovery.failed:
@@ -324,17 +333,17 @@ def preflight(work: AnyWork) -> StepResult:
 
 
 def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
-    oldest, limit = work.session.oldest_write(), work.limits.long_transaction
-    if oldest is not None and oldest[1] >= limit:
-        return work.failed(
-            f"session {oldest[0]} has been changing data for {oldest[1].total_seconds():.0f} s without a commit,"
-            f" longer than {limit.total_seconds():g} s: let it end, or kill it",
-            reading=state,
-        )
     _note_privileged_clients(work)
     warning = unbound_warning(state.key, work.session.earlier_clients)
-    outcome = "; ".join(filter(None, ("is writable and has no long-running transaction", warning)))
+    outcome = "; ".join(filter(None, ("is writable", warning)))
     return work.done(outcome, reading=state)
+
+
+def await_writes(work: AnyWork) -> StepResult:
+    """Wait until a primary has no long write; changes nothing."""
+    (wait,) = work.command.step.operations_of(WaitForLongWrites)
+    obstacle = await_long_writes(work, wait.timeout)
+    return work.failed(f"{obstacle}{_LEFT_ALONE}") if obstacle else work.done(wait.goal)
 
 
 def block(work: AnyWork) -> StepResult:
@@ -357,12 +366,15 @@ def block(work: AnyWork) -> StepResult:
         drained = [drain_clients(work, wait.timeout) for wait in waits]
     except GivenUp as given_up:
         return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
+    if not state.read_only and (obstacle := why_not_killable(work.session.open_writes())):
+        return StepResult(work.number, StepState.SKIPPED, f"{obstacle}{_LEFT_ALONE}")
     began = monotonic_s()
     if mariadb:
         block_every_account(work)
         outcome = "read-only for every account; application sessions were closed"
     else:
-        outcome = f"read-only; application sessions closed: {force_read_only(work, work.limits.block_wait)}"
+        closed = close_sessions(work) if work.command.step.operations_of(KillSessions) else 0
+        outcome = f"read-only; application sessions closed: {closed + force_read_only(work, work.limits.block_wait)}"
     position = work.read().executed_gtid_set
     since = timedelta(seconds=monotonic_s() - began)
     return BlockResult(work.number, StepState.DONE, "; ".join((*drained, outcome)), gtid_set=position, since=since)
@@ -395,6 +407,23 @@ def demote(work: AnyWork) -> StepResult:
     return work.done(outcome)
 
 
+def log_in(work: AnyWork) -> StepResult:
+    """Connect a server to the target. A replica whose applier is held up is skipped: it could not be stopped."""
+    operations, before = work.command.step.operations, work.session.read_settings(work.read())
+    try:
+        interpret(work, work.command.step.operations_of(WaitForTransactions), before)
+    except StepFailed:
+        return StepResult(work.number, StepState.SKIPPED, "its applier lags, or waits for a lock")
+    try:
+        interpret(work, tuple(change for change in operations if not isinstance(change, WaitForTransactions)), before)
+    except StepFailed as failed:
+        return work.failed(failed.error, reading=work.read())  # The rollback leaves nothing to do.
+    state, successor = work.read(), work.command.successor
+    channel = channel_from(state, successor)
+    at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""
+    return work.done(f"has logged in to {successor}{at}", state)
+
+
 def follow(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary; an old primary uses its configured channel."""
     if work.instance.key != work.command.source:
@@ -414,7 +443,7 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
     set_replica_side(work)
     if mariadb:
         return follow_and_unblock(work)
-    end_application_sessions(work)
+    close_sessions(work)
     return repoint(work)
 
 

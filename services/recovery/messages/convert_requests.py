@@ -58,7 +58,8 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
     if isinstance(request, pb.StartFailoverRequest):
         return terms
     starts = request.start_replication or not request.HasField("start_replication")
-    return replace(terms, choose_successor=request.choose_successor, start_replication=starts)
+    wait = _catch_up(request.wait_for_writes, "wait_for_writes") if request.HasField("wait_for_writes") else None
+    return replace(terms, choose_successor=request.choose_successor, start_replication=starts, wait_for_writes=wait)
 
 
 def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartRebuildRequest) -> Precondition:

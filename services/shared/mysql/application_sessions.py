@@ -21,10 +21,12 @@ MYSQL_BUSY: Final = (
 )
 """What InnoDB does not show: a transaction that has not used a table yet, and `LOCK TABLES`."""
 
-_MYSQL_ACTIVITY: Final = (
-    "(SELECT COALESCE(MAX(EVENT_ID), 0) FROM performance_schema.events_statements_current AS statements"
+_OF_LAST_COMMAND: Final = (
+    "(SELECT COALESCE(MAX({}), 0) FROM performance_schema.events_statements_current AS statements"
     " WHERE statements.THREAD_ID = threads.THREAD_ID)"
 )
+_MYSQL_ACTIVITY: Final = _OF_LAST_COMMAND.format("EVENT_ID")
+_MYSQL_HAS_PINGED: Final = _OF_LAST_COMMAND.format("EVENT_NAME = 'statement/com/Ping'")
 _TRANSACTION: Final = re.compile(
     r"^---TRANSACTION [^\n]*ACTIVE[^\n]*\n(?:[^-][^\n]*\n){0,4}?(?:MySQL|MariaDB) thread id (\d+)", re.MULTILINE
 )
@@ -34,12 +36,14 @@ _TRUNCATED: Final = "... truncated..."
 def select_sessions(dialect: Dialect) -> str:
     """Return the query for all sessions. `activity` changes with each command that one receives, also with a ping."""
     if dialect.mariadb:
-        prefix, activity, table = "", "QUERY_ID", "information_schema.processlist"
+        prefix, table = "", "information_schema.processlist"
+        activity, has_pinged = "QUERY_ID", "0"
     else:
-        prefix, activity, table = "PROCESSLIST_", _MYSQL_ACTIVITY, "performance_schema.threads AS threads"
+        prefix, table = "PROCESSLIST_", "performance_schema.threads AS threads"
+        activity, has_pinged = _MYSQL_ACTIVITY, _MYSQL_HAS_PINGED
     return (
         f"SELECT {prefix}ID AS id, {prefix}USER AS user, {prefix}COMMAND AS command, {prefix}STATE AS state,"  # noqa: S608
-        f" {prefix}TIME AS age_s, {activity} AS activity,"
+        f" {prefix}TIME AS age_s, {activity} AS activity, {has_pinged} AS has_pinged,"
         f" IS_USED_LOCK(CONCAT({literal(CLIENT_LOCK)}, {prefix}ID)) AS holder,"
         f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table}"
         # A thread that a statement has started, such as the receiver of acknowledgements, has a user but no ID.

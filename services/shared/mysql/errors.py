@@ -108,6 +108,8 @@ def os_error(error: OSError, endpoint: str) -> MysqlError:
     """Return the error for a connection to `endpoint` that could not be opened."""
     if isinstance(error, TimeoutError):
         return ServerTimeout(endpoint, 0, str(error) or "connection timed out")
+    if isinstance(error, ConnectionResetError):  # It was accepted, and reset before this process had noticed that.
+        return ConnectionLost(endpoint, error.errno or 0, "the connection ended in the handshake")
     if isinstance(error, socket.gaierror):  # The resolver has its own negative numbers: use the wording of MySQL.
         return ServerUnreachable(endpoint, _UNKNOWN_HOST, f"unknown host name: {error.strerror}")
     return ServerUnreachable(endpoint, error.errno or 0, error.strerror or str(error))

@@ -12,7 +12,8 @@ one statement: in a test, 20 clients that reconnected at once could not write in
 `tx_read_only` also applies to the applier from its next start, and each session keeps the value with which it started.
 So it is disabled before a server replicates or accepts writes; sessions that have started in the meantime are killed.
 For operators who start replication by hand, `init_slave` disables it: the applier executes that first. Parallel applier
-threads have already started by then, and succeed at the second start.
+threads have already started by then, and succeed at the second start. On a replica that stays fenced, `init_slave`
+exempts only the applier itself.
 
 A privileged session can override `tx_read_only`, and connection pools do so with `SET SESSION TRANSACTION READ WRITE`.
 Only the global read lock binds such a session: see `KEEP_READ_LOCK`.
@@ -80,6 +81,8 @@ _END_SESSIONS: Final = (
 _BEGIN: Final = "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094, 1095 BEGIN END;"
 
 _INIT_APPLIER: Final = "'SET GLOBAL tx_read_only = OFF, SESSION tx_read_only = OFF'"
+_INIT_FENCED_APPLIER: Final = "'SET SESSION tx_read_only = OFF'"
+_HAS_NO_OWN_INIT: Final = f"@@GLOBAL.init_slave IN ('', {_INIT_APPLIER}, {_INIT_FENCED_APPLIER})"
 
 LOCK_KEEPER: Final = "IS_USED_LOCK('primacy.fence')"
 """The connection ID of the session that runs `KEEP_READ_LOCK`, once it has the lock; NULL if there is none."""
@@ -113,7 +116,7 @@ ADMIT: Final = (
     f"{_BEGIN} SET SESSION tx_read_only = OFF;"
     f" IF {_IS_LOCKED_OUT} THEN"
     " IF @@GLOBAL.tx_read_only THEN SET GLOBAL tx_read_only = OFF; END IF;"
-    f" SET GLOBAL init_slave = IF(@@GLOBAL.init_slave = {_INIT_APPLIER}, '', @@GLOBAL.init_slave);"
+    f" SET GLOBAL init_slave = IF({_HAS_NO_OWN_INIT}, '', @@GLOBAL.init_slave);"
     f" {_END_SESSIONS}; KILL COALESCE({LOCK_KEEPER}, 0); END IF; END"
 )
 """Allows writes again, including in this session; no effect if they are allowed."""
@@ -128,9 +131,11 @@ def lock_out(read_only: str, *, replicates: bool = False) -> str:
 
     Args:
         read_only: The statement that sets `read_only`.
-        replicates: The applier was started just now, and may not have executed `init_slave` yet.
+        replicates: The fence stays while the server replicates, so no start of its applier may lift it.
     """
-    init = f" SET GLOBAL init_slave = IF(@@GLOBAL.init_slave = '', {_INIT_APPLIER}, @@GLOBAL.init_slave);"
-    binding = f"SET GLOBAL tx_read_only = ON;{'' if replicates else init}"
+    init = _INIT_FENCED_APPLIER if replicates else _INIT_APPLIER
+    binding = (
+        f"SET GLOBAL tx_read_only = ON; SET GLOBAL init_slave = IF({_HAS_NO_OWN_INIT}, {init}, @@GLOBAL.init_slave);"
+    )
     new_sessions = f"BEGIN DECLARE EXIT HANDLER FOR 1227 BEGIN END; {binding} END"
     return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {read_only}; END"

@@ -63,7 +63,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             await insert(r1, 2)
             await eventually(lambda: has(p, [1, 2]), within=10)
 
-            # It takes writes although it replicates: then it is a replica like any other, also for who restarts that.
+            # It takes writes although it replicates: it is fenced, and an operator can still restart its applier.
             await p.execute("SET GLOBAL read_only = 0")
             await node_state.look()
             finished = await node_state.execute(former(p, r1))
@@ -75,7 +75,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
 
             # It comes back as a primary whose commits wait for an acknowledgement that nobody sends.
             await p.execute("STOP SLAVE", "RESET SLAVE ALL", "SET GLOBAL rpl_semi_sync_master_enabled = ON")
-            await p.execute("SET GLOBAL read_only = 0")
+            await p.execute("SET GLOBAL read_only = 0", "SET GLOBAL tx_read_only = 0")
             await node_state.look()
             with writers(p) as applications:
                 await eventually(lambda: commits_wait(p), within=10)

@@ -105,7 +105,7 @@ async def long_transaction(node_state: LabWorld, fleet: Fleet) -> None:
     finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.FAILED
     assert "has been changing data for" in finished.error
-    assert {step.kind for step in finished.steps} == {StepKind.PREFLIGHT}
+    assert {step.kind for step in finished.steps} == {StepKind.PREFLIGHT, StepKind.CHOOSE, StepKind.AWAIT_WRITES}
     with writing.cursor() as cursor:
         cursor.execute("ROLLBACK")
     writing.close()
@@ -201,8 +201,8 @@ async def straggler_is_sent_away(node_state: LabWorld, fleet: Fleet) -> None:
         cursor.execute("LOCK TABLES app.writes WRITE")
     finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.SUCCEEDED, finished
-    assert finished.write_block is not None
-    assert finished.write_block > timedelta(seconds=1), "it was waited for as long as that"
+    assert finished.stall is not None
+    assert finished.stall > timedelta(seconds=1), "it was waited for as long as that"
     assert await is_writable(fleet["r1"])
     with pytest.raises(pymysql.err.MySQLError), straggler.cursor() as cursor:
         cursor.execute("UNLOCK TABLES")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 
@@ -42,10 +43,7 @@ async def test_administrators_that_write_all_the_time_lose_nothing_in_a_switchov
                 assert finished.loss.state is LossState.PROVEN_NONE
                 followed = finished.last_step(StepKind.REPOINT, key_of(p))
                 assert followed is not None
-                assert (
-                    "root@127.0.0.1 still writes here, and the server is read-only for every account"
-                    in followed.outcome
-                )
+                assert "root@% could write here, and the server is read-only for every account" in followed.outcome
                 later = min(each.offered for each in applications) + 50
                 await eventually(lambda: all(each.offered > later for each in applications), within=10)
             await insert(r1, 0)
@@ -72,6 +70,33 @@ async def test_privileged_application_that_reconnects_late_cannot_write_to_the_o
         await eventually(partial(has_all, p, {2}), within=10)
     finally:
         world.executor.stop()
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize(
+    ("grants", "stays_fenced"),
+    [
+        pytest.param(["GRANT ALL ON *.* TO boss"], True, id="from other hosts"),
+        pytest.param(["CREATE ROLE dba", "GRANT ALL ON *.* TO dba", "GRANT dba TO boss"], True, id="by a role"),
+        pytest.param([], False, id="only from its own host"),
+    ],
+)
+async def test_old_primary_stays_fenced_if_an_administrator_can_reach_it(
+    lab: Lab, grants: list[str], stays_fenced: bool
+) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    await p.execute("CREATE USER boss", *grants, "RENAME USER root@'%' TO root@'127.0.0.1'")
+    world = await LabWorld.of(fleet)
+    try:
+        finished = await world.switch_over(Terms(key_of(r1)))
+    finally:
+        world.executor.stop()
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    await p.execute("STOP SLAVE", "START SLAVE")  # As an operator would.
+    await insert(r1, 1)
+    await eventually(partial(has_all, p, {1}), within=10)
+    with pytest.raises(pymysql.MySQLError, match="1792") if stays_fenced else nullcontext():
+        await insert(p, 2)
 
 
 @pytest.mark.mariadb

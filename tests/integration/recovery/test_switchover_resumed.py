@@ -19,6 +19,7 @@ from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_
 BOUNDARIES: Final = (
     StepKind.PREFLIGHT,
     StepKind.DEMOTE,
+    StepKind.LOG_IN,
     StepKind.BLOCK,
     StepKind.PROMOTE,
     StepKind.REPOINT,

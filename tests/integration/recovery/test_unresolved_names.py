@@ -50,7 +50,7 @@ async def test_replicas_get_the_address_if_they_cannot_resolve_the_name(lab: Lab
     finished = await with_host_names({NAME: r1.host, "localhost": p.host}, switch_over_by_name(fleet))
 
     assert (finished.state, finished.lost_replicas) == (RecoveryState.SUCCEEDED, ()), told(finished)
-    assert told(finished).count(f"replicates from {NAME}:{r1.port} at {key_of(r1)}") == 2, told(finished)
+    assert told(finished).count(f"has logged in to {NAME}:{r1.port} at {key_of(r1)}") == 2, told(finished)
     await insert(r1, 1)
     for replica in (p, r2):
         await eventually(partial(has_row, replica), within=10)

@@ -140,3 +140,18 @@ async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> N
             return "transactions that the primary lacks" in await operator.run("retire {b} --plan")
 
         await eventually(warns, within=30, message=suite.logs)
+
+
+async def test_writes_on_an_old_mariadb_primary_correct_the_story_of_its_switchover(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("switchover shop")
+
+        async def story_has(words: str) -> bool:
+            return words in " ".join((await operator.run("status shop", code=None)).split())
+
+        await eventually(lambda: story_has("nothing lost"), within=30)
+        await fleet["p"].execute("SET SESSION tx_read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
+        await eventually(lambda: story_has("Data is at risk"), within=30)
+        assert not await story_has("nothing lost")

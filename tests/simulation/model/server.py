@@ -93,6 +93,7 @@ class Server:
         option_file: The variables at a start.
         flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
         has_filter: Its option file has `replicate_ignore_db = reports`.
+        has_remote_administrator: Applications on other hosts have an account that `read_only` does not bind.
         domain: MariaDB's `gtid_domain_id`.
         has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
@@ -122,6 +123,7 @@ class Server:
     option_file: Variables
     flushes: bool = True
     has_filter: bool = False
+    has_remote_administrator: bool = False
     domain: int = 0
     running: bool = False
     hung: bool = False

@@ -45,6 +45,10 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server.kill_applications()
         case op.Kill(connection_id=connection_id):
             _kill(server, connection_id)
+        case op.KillEach(connection_ids=connection_ids):
+            for client in list(server.sessions):
+                if client.id in connection_ids:
+                    client.kill()
         case op.KillIdle(sessions=sessions):
             for client in list(server.sessions):
                 if (client.id, client.activity) in sessions and not client.is_executing:

@@ -92,7 +92,7 @@ class FakeFleet:
                 return PreflightResult(number, StepState.DONE, reading=self.servers[key], has_account=has_account)
             case StepKind.BLOCK | StepKind.DEMOTE:
                 return self._block(command, key) if kind is StepKind.BLOCK else self._demote(command, key)
-            case StepKind.RESTORE:
+            case StepKind.RESTORE | StepKind.LOG_IN:
                 self._apply(command, key)
                 return StepResult(number, StepState.DONE)
             case StepKind.FREEZE:
@@ -123,6 +123,8 @@ class FakeFleet:
                 self._change(key, executed_gtid_set=self.servers[command.successor].executed_gtid_set)
                 return StepResult(number, StepState.DONE)
             case StepKind.LOCK_OUT | StepKind.INVENTORY | StepKind.PREPARE | StepKind.EXPORT | StepKind.COMPARE:
+                return StepResult(number, StepState.DONE)
+            case StepKind.AWAIT_WRITES:
                 return StepResult(number, StepState.DONE)
             case StepKind.RECONNECT:
                 self._thread(key, io_state=ThreadState.CONNECTING)

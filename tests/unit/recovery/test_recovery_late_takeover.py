@@ -58,7 +58,7 @@ def test_primary_that_takes_writes_again_is_not_replaced_by_a_replica_that_was_s
     ("kind", "commands"),
     [
         *((RecoveryKind.DEAD_PRIMARY, commands) for commands in range(3, 6)),
-        *((RecoveryKind.SWITCHOVER, commands) for commands in range(4, 10)),  # The last one is being rolled back.
+        *((RecoveryKind.SWITCHOVER, commands) for commands in range(4, 13)),  # The last one is being rolled back.
     ],
 )
 def test_what_an_operator_did_meanwhile_is_left_as_it_is(kind: RecoveryKind, commands: int) -> None:
@@ -99,7 +99,7 @@ def test_primary_that_was_already_replaced_stays_replaced() -> None:
 
 def test_switchover_blocks_writes_again_before_it_promotes() -> None:
     fleet = FakeFleet(primary(reading=READ), replica("a", io_state=ThreadState.ON), replica("b"))
-    journal = begin(fleet, RecoveryKind.SWITCHOVER, 7)
+    journal = begin(fleet, RecoveryKind.SWITCHOVER, 9)
     promote = journal.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
     assert promote.state is StepState.RUNNING

@@ -156,8 +156,8 @@ def test_switchover_blocks_catches_up_promotes_and_re_points_everybody() -> None
     made = switchover(healthy("a"), healthy("b"), target=key("b"))
     assert (made.successor, made.refusal, made.loss.state) == (key("b"), None, LossState.PROVEN_NONE)
     assert [step.kind.value for step in made.steps] == [
-        "preflight", "preflight", "preflight", "choose", "catch_up", "demote", "block", "catch_up", "promote",
-        "publish", "repoint", "repoint", "verify",
+        "preflight", "preflight", "preflight", "choose", "await_writes", "catch_up", "demote", "log_in", "block",
+        "catch_up", "promote", "publish", "repoint", "repoint", "verify",
     ]  # fmt: skip
     assert hosts(made, StepKind.BLOCK) == ["p"]
     assert hosts(made, StepKind.REPOINT) == ["a", "p"]

@@ -19,9 +19,9 @@ from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
-from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import MariadbGtidState
+from services.shared.topology.server import MariadbGtidState, SemiSync
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
@@ -42,6 +42,7 @@ from tests.support.recovery.topologies import (
 )
 
 TO_A: Final = Terms(successor=key("a"))
+UNFILTERED: Final = ChannelSettings(filters=ReplicationFilters())
 
 
 def healthy(name: str, received: int = 100, **facts: Any) -> Instance:
@@ -49,7 +50,7 @@ def healthy(name: str, received: int = 100, **facts: Any) -> Instance:
 
 
 def fleet_of_three(**facts: Any) -> FakeFleet:
-    return FakeFleet(primary(**{"reading": READ, **facts}), healthy("a"), healthy("b"))
+    return FakeFleet(primary(**{"reading": READ, **facts}), healthy("a", settings=UNFILTERED), healthy("b"))
 
 
 def recovery(terms: Terms = TO_A) -> Recovery:
@@ -92,11 +93,32 @@ def test_healthy_primary_hands_over_and_follows() -> None:
     assert {fleet.servers[each].sources for each in (P, key("b"))} == {(key("a"),)}
     assert fleet.servers[P].channels[0].io_state is ThreadState.ON
     assert told(finished) == [
-        "preflight p", "preflight a", "preflight b", "choose a", "catch_up a", "demote p", "block p", "catch_up a",
-        "promote a", "publish a", "repoint b", "repoint p", "verify a",
+        "preflight p", "preflight a", "preflight b", "choose a", "await_writes p", "catch_up a", "demote p", "log_in p",
+        "log_in b", "block p", "catch_up a", "promote a", "publish a", "repoint b", "repoint p", "verify a",
     ]  # fmt: skip
     assert finished.write_block is not None
     assert finished.write_block > timedelta(milliseconds=4)
+
+
+@pytest.mark.parametrize(
+    ("wait_count", "of_target", "of_siblings", "moved"),
+    [
+        pytest.param(1, {}, {}, "bc", id="the target alone acknowledges meanwhile"),
+        pytest.param(2, {}, {}, "b", id="one is spared"),
+        pytest.param(3, {}, {}, "", id="none is spared"),
+        pytest.param(1, {"semi_sync": SemiSync()}, {}, "b", id="the target does not acknowledge"),
+        pytest.param(1, {}, {"semi_sync": SemiSync()}, "bc", id="only the target acknowledges"),
+        pytest.param(1, {"settings": None}, {}, "", id="the filters of the target are not known"),
+        pytest.param(1, {}, {"io_state": ThreadState.OFF}, "", id="stopped replicas"),
+    ],
+)
+def test_replicas_move_before_the_block_only_if_commits_can_spare_them(
+    wait_count: int, of_target: dict[str, Any], of_siblings: dict[str, Any], moved: str
+) -> None:
+    source = primary(reading=READ, semi_sync=replace(SEMI_SYNC, wait_for_replica_count=wait_count))
+    target = healthy("a", **{"semi_sync": ACKER, "settings": UNFILTERED, **of_target})
+    finished = run(FakeFleet(source, target, *(healthy(name, **{"semi_sync": ACKER, **of_siblings}) for name in "bc")))
+    assert [step for step in told(finished) if "log_in" in step] == [f"log_in {name}" for name in f"p{moved}"]
 
 
 def test_old_primary_stands_still_if_asked_for() -> None:
@@ -115,7 +137,7 @@ def test_statements_are_those_of_the_plan() -> None:
     block, demote = finished.last_step(StepKind.BLOCK), finished.last_step(StepKind.DEMOTE)
     assert block is not None
     assert demote is not None
-    assert block.statements[0] == "SET GLOBAL super_read_only = ON"
+    assert block.statements == ("KILL each application session", "SET GLOBAL super_read_only = ON")
     assert block.undo_statements == (
         "SET GLOBAL rpl_semi_sync_source_enabled = ON", "SET GLOBAL read_only = OFF", "SET GLOBAL offline_mode = OFF",
     )  # fmt: skip
@@ -252,7 +274,7 @@ def test_whatever_fails_before_the_promotion_is_put_back(
 
 def test_promotion_without_an_answer_is_not_put_back() -> None:
     fleet = fleet_of_three()
-    journal = Journal(recovery(), left=4)
+    journal = Journal(recovery(), left=6)
     with pytest.raises(Crash):
         run(fleet, journal=journal)  # PROMOTE was carried out, nobody wrote so.
     assert fleet.writable() == ["a"]
@@ -294,8 +316,8 @@ def test_switchover_is_not_cancelled_once_its_promotion_began(kind: StepKind) ->
 
 
 BOUNDARIES: Final = [
-    *(pytest.param(writes, 1000, id=f"before write {writes + 1}") for writes in range(9)),
-    *(pytest.param(1000, commands, id=f"after command {commands}") for commands in range(13)),
+    *(pytest.param(writes, 1000, id=f"before write {writes + 1}") for writes in range(11)),
+    *(pytest.param(1000, commands, id=f"after command {commands}") for commands in range(16)),
 ]
 
 

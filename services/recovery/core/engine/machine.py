@@ -116,6 +116,7 @@ HOLDS: Final = {
     StepKind.RESCUE: timedelta(seconds=30),
     StepKind.END_RESCUE: timedelta(seconds=30),
     StepKind.DEMOTE: timedelta(seconds=20),
+    StepKind.LOG_IN: timedelta(seconds=30),
     StepKind.CATCH_UP: timedelta(seconds=20),
     StepKind.DRAIN: timedelta(seconds=20),
     StepKind.PROMOTE: timedelta(seconds=20),
@@ -139,6 +140,7 @@ HOLDS: Final = {
 
 _PHASES: Final = {
     StepKind.DEMOTE: "prepare",
+    StepKind.LOG_IN: "prepare",
     StepKind.BLOCK: "block",
     StepKind.DRAIN: "drain",
     StepKind.RESCUE: "rescue",
@@ -297,7 +299,8 @@ class RecoveryMachine:
         steps = (
             command.step
             for command in self._running.values()
-            if isinstance(command, ApplierCommand | RescueCommand) or command.step.kind in OF_DATA
+            if isinstance(command, ApplierCommand | RescueCommand)
+            or command.step.kind in (StepKind.AWAIT_WRITES, *OF_DATA)
         )
         shown = [
             replace(step, outcome=progress)
@@ -459,6 +462,7 @@ class RecoveryMachine:
     def _command(self, step: Step, batch: Together) -> Command:
         run, recovery = self.run, self.recovery
         server = run.server(step.instance) if step.instance else None
+        was_primary = run.former_primaries is None or step.instance in run.former_primaries
         match step.kind:
             case StepKind.FENCE:
                 hooks = self._side_effects.hooks.at(HookPoint.FENCE) if self._side_effects.fence_required else ()
@@ -467,7 +471,14 @@ class RecoveryMachine:
                 )
                 urgent, by_agent = recovery.successor is None, run.has_agent
                 return FenceCommand(
-                    step, recovery, server, urgent=urgent, by_agent=by_agent, kills=batch.kills, hooks=calls
+                    step,
+                    recovery,
+                    server,
+                    was_primary,
+                    urgent=urgent,
+                    by_agent=by_agent,
+                    kills=batch.kills,
+                    hooks=calls,
                 )
             case StepKind.RESCUE:
                 return RescueCommand(
@@ -509,7 +520,7 @@ class RecoveryMachine:
                     other for other in replicas if other.key != step.instance and other.reading.last_check_valid
                 )
                 channel = remembered_channel(run.policy.remembered)
-                return AttachCommand(step, recovery, server, replicas=others, remembered=channel)
+                return AttachCommand(step, recovery, server, was_primary, replicas=others, remembered=channel)
             case StepKind.COMPARE:
                 return CompareCommand(step, recovery, server, donor=batch.inventory)
             case StepKind.VERIFY:

@@ -222,18 +222,20 @@ def _promotion(facts: ClusterFacts) -> Iterator[_Statement]:
     when = "just now" if age < timedelta(minutes=1) else f"{_span(age)} ago"
     servers = f"{facts.name(promotion.failed)} -> {facts.name(promotion.successor)}"
     outage = f"{_span(promotion.outage)}, " if promotion.outage is not None else ""
-    yield _Statement("", f"{verb} {when}, {servers}: {outage}{_loss_text(promotion, facts.history)}")
+    yield _Statement("", f"{verb} {when}, {servers}: {outage}{_loss_text(promotion, facts)}")
 
 
 def _loss_of(promotion: Recovery, history: Sequence[Recovery]) -> Loss:
     return with_actual_loss(promotion, history).loss or Loss(LossState.UNKNOWN)
 
 
-def _loss_text(promotion: Recovery, history: Sequence[Recovery]) -> str:
-    loss = _loss_of(promotion, history)
+def _loss_text(promotion: Recovery, facts: ClusterFacts) -> str:
+    loss = _loss_of(promotion, facts.history)
+    if not loss.gtid_set and any(server.errant_gtid_set for server in facts.servers if server.key == promotion.failed):
+        return f"but {facts.name(promotion.failed)} has writes that the primary lacks"
     if loss.state is LossState.PROVEN_NONE:
         return "nothing lost"
-    if lost_nothing(promotion, history):
+    if lost_nothing(promotion, facts.history):
         return "no loss found"
     if loss.state is LossState.BOUNDED and (count := loss.transaction_count):
         return f"up to {count} {'transaction' if count == 1 else 'transactions'} lost"

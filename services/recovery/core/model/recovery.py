@@ -104,6 +104,7 @@ class Terms:
     skip_hooks: bool = False
     standby: str = ""
     primary_donor: bool = False
+    wait_for_writes: timedelta | None = None
 
 
 @dataclass(frozen=True, slots=True)

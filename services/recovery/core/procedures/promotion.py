@@ -364,8 +364,15 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
         yield from lost_steps([run.server(key)], recovery.source_before(key), run.policy)
 
 
+def direct_followers(run: Run) -> list[InstanceKey]:
+    """Return the servers that should replicate directly from the new primary, by endpoint."""
+    return [key for key in _followers(run) if run.recovery.source_after(key) == run.successor.key]
+
+
+def will_acknowledge(run: Run, follower: InstanceKey) -> bool:
+    """Return whether a server acknowledges the commits of the new primary once it is re-pointed."""
+    return bool(_repoint_step(run, follower).apply(run.server(follower)).semi_sync.replica_enabled)
+
+
 def _acknowledging_count(run: Run) -> int:
-    """Return how many direct replicas of the new primary acknowledge once they are re-pointed."""
-    successor = run.successor
-    replicas = (run.server(key) for key in _followers(run) if run.recovery.source_after(key) == successor.key)
-    return sum(bool(_repoint_step(run, replica.key).apply(replica).semi_sync.replica_enabled) for replica in replicas)
+    return sum(will_acknowledge(run, key) for key in direct_followers(run))

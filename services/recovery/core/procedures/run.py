@@ -83,7 +83,7 @@ class Run:
         drain_timeout: Longest time without progress of an applier, or the limit of the request.
         readings: Servers as this recovery has read them; they take precedence over the snapshot.
         read_times: When each was read, unless a step has changed it since.
-        rebuild_hook: See `Situation`.
+        former_primaries, rebuild_hook: See `Situation`.
         has_agent: See `Situation`; as it was when this leader began.
         fence: The newest result of a fence of the failed server.
         rescue: See `Situation`.
@@ -102,7 +102,9 @@ class Run:
         self.recovery = recovery
         self.terms = recovery.terms or Terms()
         self.policy = policy.for_successor(self.terms.successor, automatic=recovery.started_by == AUTOMATIC)
-        self.drain_timeout = self.terms.catch_up_timeout or drain_timeout
+        self.drain_timeout = self.terms.catch_up_timeout or max(
+            drain_timeout, self.terms.wait_for_writes or timedelta()
+        )
         self.snapshot = TopologySnapshot()
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
         self.readings: dict[InstanceKey, Instance] = {}
@@ -115,7 +117,7 @@ class Run:
         self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Sequence[Step] = ()
-        self._former_primaries = former_primaries
+        self.former_primaries = former_primaries
         self._made_writable: set[InstanceKey] = set()
         self._ended: set[InstanceKey] = set()
         self._merged: tuple[TopologySnapshot, TopologySnapshot] | None = None
@@ -169,7 +171,7 @@ class Run:
             "maybe_promoted": recovery.maybe_promoted,
             "steps": recovery.steps,
             "made_writable": frozenset(self._made_writable),
-            "former_primaries": self._former_primaries,
+            "former_primaries": self.former_primaries,
             "failed_uuid": recovery.failed_server_uuid,
             "recorded_position": self.recorded_position,
         }

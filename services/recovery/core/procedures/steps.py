@@ -29,6 +29,7 @@ from services.recovery.core.operations import (
     StopReplica,
     Threads,
     WaitForClients,
+    WaitForLongWrites,
     WaitForReplication,
     dialect_of,
     undo_of,
@@ -98,6 +99,11 @@ def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[St
     return tuple(Step(0, StepKind.PREFLIGHT, server.key) for server in (primary, *replicas))
 
 
+def long_writes_step(primary: Instance, timeout: timedelta | None) -> Step:
+    """Return the step that waits for long writes; without a timeout, only for one that is about to end."""
+    return step_on(primary, StepKind.AWAIT_WRITES, (WaitForLongWrites(timeout=timeout or timedelta(seconds=3)),))
+
+
 def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:
     """Return the step that blocks writes. If sessions obstruct it, it becomes a fence, so it has the undo of one."""
     fence = sequences.make_read_only(primary)
@@ -105,7 +111,8 @@ def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta())
     drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
     if dialect_of(primary).mariadb:
         return step_on(primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
-    return step_on(primary, StepKind.BLOCK, (*drain, SetReadOnly(True)), undo=undo)
+    close = (KillSessions(),) if drain else ()  # MariaDB's fence begins with that.
+    return step_on(primary, StepKind.BLOCK, (*drain, *close, SetReadOnly(True)), undo=undo)
 
 
 def demote_step(primary: Instance, target: Instance) -> Step:

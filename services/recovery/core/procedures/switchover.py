@@ -1,10 +1,10 @@
 """The switchover: replaces a healthy primary by a replica, without losing a transaction. Pure.
 
-    preflight -> choose -> demote + catch up -> block -> catch up -> promote -> publish -> re-point -> verify
+    preflight -> choose -> demote + catch up -> log in -> block -> catch up -> promote -> publish -> re-point -> verify
 
-The siblings are re-pointed after the promotion, so everything before it can be rolled back. While writes are blocked,
-there is one wait for the journal, before the promotion. The intent of the block announces a drain in the directory, so
-that clients wait for the new primary instead of failing.
+Everything before the promotion can be rolled back. While writes are blocked, there is one wait for the journal, before
+the promotion. The intent of the block announces a drain in the directory, so that clients wait for the new primary
+instead of failing.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.operations import SetSemiSync, WaitForClients
 from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.procedures.failover import why_no_primary
+from services.recovery.core.procedures.logins import has_moved, try_logins
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
     promotion_step,
@@ -31,11 +32,18 @@ from services.recovery.core.procedures.promotion import (
     require_single_writer,
     stop_other_writers,
     take_choice,
+    will_acknowledge,
     with_rollback,
 )
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.steps import await_step, block_step, demote_step, preflight_steps
+from services.recovery.core.procedures.steps import (
+    await_step,
+    block_step,
+    demote_step,
+    long_writes_step,
+    preflight_steps,
+)
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.safety.loss import why_crash_may_lose
@@ -91,6 +99,10 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
 
     # A former leader may have reached the promotion. It continues there, unless the primary has been reopened since.
     if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
+        if run.recovery.last_step(StepKind.BLOCK) is None:
+            waited = yield from execute(long_writes_step(primary, run.terms.wait_for_writes))
+            if not waited.done:
+                raise Abort(f"nothing was blocked: {waited.error}")
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
         # An import continues while its server is read-only, and may use the channel that the primary needs next.
@@ -106,6 +118,8 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
             for step, result in zip(steps, results, strict=True):
                 if not result.done:
                     raise Abort(f"nothing was blocked: {step.kind.value} at {step.instance} failed: {result.error}")
+        if run.recovery.last_step(StepKind.BLOCK) is None:
+            yield from try_logins(run)
 
         # 3. Drain the clients and block writes, if the target still keeps up. Only the first attempt saw the original
         # state of the primary.
@@ -200,14 +214,14 @@ def _commit_time(run: Run) -> datetime:
     published = publish.end_time or run.now
     waits = promote.operations_of(SetSemiSync)
     count = next((wait.replica_count or 1 for wait in waits if wait.source), 0)
-    connected = sorted(
-        step.end_time
-        for step in recovery.steps
+    connections = (
+        step
+        for step in reversed(recovery.steps)  # The first of each replica counts.
         if (step.kind, step.state, step.source) == (StepKind.REPOINT, StepState.DONE, None)
-        and step.instance is not None
-        and step.end_time is not None
-        and step.apply(run.server(step.instance)).semi_sync.replica_enabled
+        or (step.kind is StepKind.LOG_IN and has_moved(run, step))
     )
+    end_times = {step.instance: step.end_time for step in connections}
+    connected = sorted(end for key, end in end_times.items() if key and end and will_acknowledge(run, key))
     return run.now if len(connected) < count else max([published, *connected[:count]])
 
 

@@ -350,8 +350,9 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     """Return a failover or a switchover with the loss that the first later comparison of its old primary has found.
 
     A closed record cannot be changed. A comparison that finds no acknowledged transaction corrects nothing: the server
-    may have lost some in its crash. Once that server has been a replica, only a fence counts, which shows that clients
-    have kept writing there. What a later rebuild finds are errant transactions, as on any replica.
+    may have lost some in its crash. Once that server has been a replica, a fence still counts, which shows that clients
+    have kept writing there. So does a rebuild of MariaDB within a day: its `read_only` does not stop every client that
+    still has the old address. What other rebuilds find are errant transactions, as on any replica.
 
     Args:
         recoveries: Those of its cluster, oldest first, including the failover.
@@ -361,7 +362,9 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     for later in recoveries[recoveries.index(failover) + 1 :]:
         if later.successor == failover.failed and later.epoch:
             break
-        if later.failed != failover.failed or (has_returned and later.kind.attaches):
+        is_soon = later.start_time and failover.end_time and later.start_time - failover.end_time < timedelta(days=1)
+        may_be_clients = is_soon and any(step.dialect.mariadb for step in failover.steps)
+        if later.failed != failover.failed or (has_returned and later.kind.attaches and not may_be_clients):
             continue
         has_returned |= later.kind.attaches and later.state.promoted
         if later.extra is not None and later.loss is not None and later.loss.gtid_set:

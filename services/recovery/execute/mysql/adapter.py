@@ -60,7 +60,7 @@ class MysqlSession(SqlSession):
     has_waiting_commits = queries.has_waiting_commits
     wait_cause = queries.wait_cause
     uncommitted = queries.uncommitted
-    oldest_write = queries.oldest_write
+    open_writes = queries.open_writes
     row_lockers = queries.row_lockers
     lock_holders = queries.lock_holders
     is_locked = queries.is_locked
@@ -70,6 +70,7 @@ class MysqlSession(SqlSession):
     missing_privileges = queries.missing_privileges
     unbound_accounts = queries.unbound_accounts
     privileged_clients = queries.privileged_clients
+    remote_administrators = queries.remote_administrators
     backup_users = queries.backup_users
     replication_account = queries.replication_account
     stored_account = queries.stored_account

@@ -35,6 +35,7 @@ from services.recovery.execute.session import (
     Applier,
     Client,
     CloneHistory,
+    OpenWrite,
 )
 from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
@@ -303,6 +304,16 @@ _PRIVILEGED_CLIENTS: Final = (
     " AND QUOTE(user) IN (SELECT SUBSTRING_INDEX(GRANTEE, '@', 1) FROM information_schema.user_privileges"
     " WHERE PRIVILEGE_TYPE = {privilege})"
 )
+_REMOTE_ADMINISTRATORS: Final = (
+    "SELECT CONCAT(User, '@', Host) AS account FROM mysql.global_priv AS account"
+    " WHERE Host NOT IN ('', 'localhost', '127.0.0.1', '::1') AND User <> SUBSTRING_INDEX(USER(), '@', 1)"
+    " AND (CONCAT(QUOTE(User), '@', QUOTE(Host)) IN"
+    " (SELECT GRANTEE FROM information_schema.user_privileges WHERE PRIVILEGE_TYPE = {privilege})"
+    " OR EXISTS (SELECT 1 FROM mysql.global_priv AS role WHERE JSON_VALUE(role.Priv, '$.is_role')"
+    " AND JSON_VALUE(role.Priv, '$.access') & (1 << 15 | 1 << 33) AND (role.User = 'PUBLIC'"
+    " OR (account.User, account.Host) IN (SELECT User, Host FROM mysql.roles_mapping))))"
+)
+"""Roles can be nested, so each account with a role counts if any role has SUPER (bit 15) or READ_ONLY ADMIN (33)."""
 _NAMED: Final = 5
 
 
@@ -335,6 +346,11 @@ def privileged_clients(session: SqlSession) -> set[str]:
     """Return the connected clients whose accounts MariaDB's `read_only` does not bind, except root and primacy."""
     select = _PRIVILEGED_CLIENTS.format(privilege=literal(exempting_privilege(session.dialect)))
     return {str(row["client"]) for row in session.query(select)[0]}
+
+
+def remote_administrators(session: SqlSession) -> set[str]:
+    select = _REMOTE_ADMINISTRATORS.format(privilege=literal(exempting_privilege(session.dialect)))
+    return {str(row["account"]) for row in session.query(select)[0]}
 
 
 _MOST_EVENTS: Final = 1000
@@ -513,12 +529,19 @@ _WAITING: Final = (
     " AND command <> 'Killed' AND user NOT IN ('system user', SUBSTRING_INDEX(USER(), '@', 1)) ORDER BY client"
 )
 _WRITING: Final = (
-    "SELECT trx_mysql_thread_id AS id, COALESCE(TIMESTAMPDIFF(SECOND,"
+    "SELECT trx_mysql_thread_id AS id, trx_rows_modified AS row_count, COALESCE(TIMESTAMPDIFF(SECOND,"
     " CONVERT_TZ(trx_started, 'SYSTEM', @@SESSION.time_zone), NOW()), 0) AS age_s"
-    " FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0"
-    " ORDER BY trx_started LIMIT 1"
+    " FROM information_schema.innodb_trx WHERE trx_mysql_thread_id > 0"
 )
-"""The oldest transaction with changes; those of replication threads run only on replicas, and are short."""
+_RUNNING: Final = (
+    "SELECT ID AS id, TIME AS age_s, HEX(LEFT(INFO, 500)) AS beginning FROM {processlist}"
+    " WHERE COMMAND IN ('Query', 'Execute') AND TIME >= 1 AND COALESCE(STATE, '') NOT LIKE 'Waiting%'"
+)
+"""A statement may contain bytes of any character set."""
+_WRITE: Final = re.compile(
+    rb"(?:\s|/\*.*?\*/)*+(?:(?P<definition>ALTER|CREATE|DROP|OPTIMIZE|REPAIR|TRUNCATE)|DELETE|INSERT|LOAD|REPLACE|UPDATE)\b",
+    re.IGNORECASE | re.DOTALL,
+)
 _IDLE: Final = (
     "SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator c"
     " WHERE c.SERVICE_STATE = 'ON' AND c.PROCESSING_TRANSACTION = '' AND c.CHANNEL_NAME = {channel}"
@@ -820,9 +843,10 @@ def application_activity(session: SqlSession) -> list[ApplicationSession]:
             is_busy=not client.is_idle or transactions is None or client.id in busy,
             age=timedelta(seconds=int(row["age_s"] or 0)),
             closes_itself=row["holder"] is not None,
+            has_pinged=bool(row["has_pinged"]),
         )
         for row in rows
-        if (client := _client(row)).is_application
+        if (client := _client(row)).is_application and client.user != session.credentials.reader_user
     ]
 
 
@@ -838,9 +862,17 @@ def uncommitted(session: SqlSession) -> set[int]:
     return {int(row["id"]) for row in session.query(_UNCOMMITTED)[0]}
 
 
-def oldest_write(session: SqlSession) -> tuple[int, timedelta] | None:
-    rows = session.query(_WRITING)[0]
-    return (int(rows[0]["id"]), timedelta(seconds=int(rows[0]["age_s"]))) if rows else None
+def open_writes(session: SqlSession) -> list[OpenWrite]:
+    transactions, statements = session.query(_WRITING, _RUNNING.format(processlist=session.dialect.processlist))
+    writes = {
+        int(row["id"]): OpenWrite(int(row["id"]), timedelta(seconds=int(row["age_s"])), int(row["row_count"]))
+        for row in transactions
+    }
+    for row in statements:
+        write, number = _WRITE.match(bytes.fromhex(str(row["beginning"] or ""))), int(row["id"])
+        if write and (write["definition"] or number not in writes):
+            writes[number] = OpenWrite(number, timedelta(seconds=int(row["age_s"])), is_transactional=False)
+    return [write for write in writes.values() if write.row_count or not write.is_transactional]
 
 
 def row_lockers(session: SqlSession) -> set[int]:

@@ -1,0 +1,148 @@
+"""The logins of a switchover: servers connect to the target before any write is blocked. Pure.
+
+One real login covers accounts, plugins, host patterns, certificates and firewalls, which no list of checks does.
+
+| server | what it does |
+|---|---|
+| the old primary | starts and stops the IO thread of its new channel |
+| a replica that the commits of the old primary can spare | moves below the target, and stays there |
+| another replica on which strict durability would depend | connects to the target and returns, while commits wait |
+
+A replica that has moved also needs no login while applications wait. It leaves its source only when the target has all
+that it has received, so a failover loses nothing by the move.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.durability import acknowledges, before_writes
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.operations import (
+    ChangeSource,
+    Operations,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+    WaitForLogin,
+    WaitForReplication,
+    WaitForSource,
+    WaitForTransactions,
+    dialect_of,
+    undo_of,
+)
+from services.recovery.core.positions import channel_from
+from services.recovery.core.procedures.promotion import direct_followers, will_acknowledge
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
+from services.recovery.core.procedures.steps import channel_name, waits_for
+from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.shared.topology.instance import Instance
+
+_TIMEOUT: Final = timedelta(seconds=5)
+"""For each wait of a login; three of them leave its statements enough of the step's hold."""
+
+
+def try_logins(run: Run) -> Procedure[None]:
+    """Let the future replicas of the target log in there, or raise `Abort`."""
+    recorded = {step.instance: step for step in run.recovery.steps if step.kind is StepKind.LOG_IN}
+    # A former leader has planned from the servers as they were, so only its steps have the right undo.
+    repeated = (step for step in recorded.values() if step.state is not StepState.DONE)
+    steps = [replace(step, error="", outcome="") for step in repeated] if recorded else list(_login_steps(run))
+    results = yield Together(steps)
+    for step, result in zip(steps, results, strict=True):
+        if result.state not in (StepState.DONE, StepState.SKIPPED):
+            way_out = ", or use `--no-start`" if step.instance == run.recovery.failed else ""
+            way_out = ", or put it in downtime" if _stays(run, step) else way_out
+            problem = f"{step.instance} could not replicate from {run.successor.key}: {result.error}"
+            raise Abort(f"nothing was blocked: {problem}; correct this{way_out}")
+    logins = [
+        run.recovery.last_step(StepKind.LOG_IN, key) for key in direct_followers(run) if will_acknowledge(run, key)
+    ]
+    if _wait_count(run) and any(logins) and not any(login and login.state is StepState.DONE for login in logins):
+        skipped = next(filter(None, logins))
+        raise Abort(f"nothing was blocked: commits would wait for {skipped.instance}, and {skipped.outcome}")
+
+
+def has_moved(run: Run, login: Step) -> bool:
+    """Return whether a login has left its replica below the new primary."""
+    return login.state is StepState.DONE and _stays(run, login)
+
+
+def _stays(run: Run, login: Step) -> bool:
+    return any(wait.source == run.successor.key for wait in login.operations_of(WaitForReplication))
+
+
+def _wait_count(run: Run) -> int:
+    """Return how many replicas the first commit on the target waits for, without a timeout."""
+    return sum(wait.replica_count or 1 for wait in before_writes(run.situation(), run.successor))
+
+
+def _login_steps(run: Run) -> Iterator[Step]:
+    primary, target = run.old_primary, run.successor
+    followers = [run.server(key) for key in direct_followers(run)]
+    siblings = [replica for replica in followers if replica.key != primary.key and _can_leave(replica, primary)]
+    tried = [follower for follower in followers if follower.key == primary.key]
+    if tried and run.recovery.last_step(StepKind.DEMOTE) is not None:  # A co-primary is logged in already.
+        start, stop = StartReplica(Threads.IO, ""), StopReplica(Threads.IO, "")
+        yield step_on(primary, StepKind.LOG_IN, (start, WaitForLogin(target.key, timeout=_TIMEOUT), stop))
+
+    spare_count = _spare_count(run)
+    for replica in sorted(siblings, key=lambda replica: not will_acknowledge(run, replica.key)):
+        is_needed = acknowledges(replica) and spare_count is not None and spare_count <= 0
+        misses_changes = why_not_replicate_from(replica, target, run.policy) or has_filters(target) is not False
+        if not (is_needed or misses_changes or replica.downtime):
+            spare_count = spare_count and spare_count - acknowledges(replica)
+            tried.append(replica)
+            yield _move_step(run, replica)
+
+    lacking_count = _wait_count(run) - sum(will_acknowledge(run, server.key) for server in tried)
+    untried = [replica for replica in siblings if replica not in tried and will_acknowledge(run, replica.key)]
+    for replica in untried[: max(lacking_count, 0)]:
+        yield _visit_step(run, replica)
+
+
+def _can_leave(replica: Instance, primary: Instance) -> bool:
+    """Return whether a replica can change its source at any moment; on MariaDB, that deletes the relay log."""
+    channel = channel_from(replica, primary.key)
+    if channel is None or not (channel.gtid_positioning and channel.replicating):
+        return False
+    return not (dialect_of(replica).mariadb and configured_delay(replica))
+
+
+def _spare_count(run: Run) -> int | None:
+    """Return how many acknowledging replicas the commits of the old primary can do without; None: all."""
+    waits, count = waits_for(run.old_primary), sum(map(acknowledges, run.situation().direct_replicas))
+    return None if waits is None else count - waits.wait_for_replica_count
+
+
+def _move_step(run: Run, replica: Instance) -> Step:
+    target, wanted = run.successor.key, will_acknowledge(run, replica.key)
+    switch = () if replica.semi_sync.replica_enabled in (None, wanted) else (SetSemiSync(replica=wanted),)
+    operations = (*_connect(run, replica, switch), WaitForReplication(target, timeout=_TIMEOUT))
+    return step_on(replica, StepKind.LOG_IN, operations, reversible=True, source=target)
+
+
+def _visit_step(run: Run, replica: Instance) -> Step:
+    connect = _connect(run, replica)
+    back = undo_of(connect, replica)
+    operations = (*connect, *back, WaitForReplication(run.recovery.failed, timeout=_TIMEOUT))
+    return step_on(replica, StepKind.LOG_IN, operations, undo=back, source=run.successor.key)
+
+
+def _connect(run: Run, replica: Instance, settings: Operations = ()) -> Operations:
+    """Return the operations that connect a replica to the target; its IO thread adopts the settings."""
+    primary, target = run.recovery.failed, run.successor.key
+    channel = channel_from(replica, primary)
+    assert channel is not None
+    name, change = channel_name(replica, channel), ChangeSource.of(channel, target)
+    leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_TIMEOUT), *settings
+    login = WaitForLogin(target, channel=channel.name, timeout=_TIMEOUT)
+    if not dialect_of(replica).mariadb:
+        return *leave, change.of_receiver(), StartReplica(Threads.IO, name), login
+    # MariaDB must stop the applier too, which fails while that waits for a lock.
+    is_applying = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))
+    return is_applying, *leave, StopReplica(channel=name), change, StartReplica(channel=name), login

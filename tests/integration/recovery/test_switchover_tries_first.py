@@ -1,0 +1,174 @@
+"""What a switchover tries before it blocks writes, on real servers: logins and long writes. Consensus is a fake."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+
+import pymysql
+import pytest
+from primacy.consensus.v1.registry_pb2 import DurabilityState
+
+from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.shared.registry.policy import Durability
+from services.shared.topology.key import InstanceKey
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab, LabInstance
+from tests.support.lab.replication import execute_unlogged, is_replicating, switch_gtid_off
+from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
+
+STRICT = replace(DEFAULT_POLICY, durability=Durability.STRICT, remembered=DurabilityState(strict=True, wait_count=1))
+DRAINING = replace(DEFAULT_POLICY, client_drain_timeout=timedelta(milliseconds=300))
+
+
+@pytest.fixture(params=[pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
+async def world(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[LabWorld]:
+    world = await LabWorld.of(await lab.deploy("p -> r1 r2", flavor=request.param, semi_sync=True))
+    yield world
+    world.executor.stop()
+
+
+async def switch_over(world: LabWorld, policy: PlanningPolicy = DEFAULT_POLICY, **terms: object) -> Recovery:
+    await world.look()
+    recovery = new_recovery(key_of(world.fleet["p"]), 7, RecoveryKind.SWITCHOVER)
+    wanted = replace(Terms(key_of(world.fleet["r1"])), **terms)  # type: ignore[arg-type]
+    return await world.execute(replace(recovery, recovery_id=str(uuid.uuid4()), terms=wanted), policy)
+
+
+async def set_account(server: LabInstance, state: str) -> None:
+    await execute_unlogged(server, f"ALTER USER {server.credentials.replication.user} ACCOUNT {state}")
+
+
+async def has_row(server: LabInstance, number: int) -> bool:
+    return number in await rows(server)
+
+
+async def assert_untouched(world: LabWorld, refused: Recovery, number: int) -> None:
+    """Check that no write was blocked, and that both replicas receive from the old primary."""
+    p, r1, r2 = world.fleet
+    assert refused.state is RecoveryState.FAILED, told(refused)
+    assert refused.last_step(StepKind.BLOCK) is None
+    await insert(p, number)
+    for replica in (r1, r2):
+        await eventually(partial(is_replicating, replica), within=20)
+        await eventually(partial(has_row, replica, number), within=20)
+    await world.look()
+    sources = [world.snapshot.instances[key_of(server)].sources for server in (p, r1, r2)]
+    assert sources == [(), (key_of(p),), (key_of(p),)]
+
+
+async def test_target_that_refuses_the_replication_account_is_not_promoted(world: LabWorld) -> None:
+    p, r1, r2 = world.fleet
+    await set_account(r1, "LOCK")
+    refused = await switch_over(world, STRICT)
+    assert f"{key_of(p)} could not replicate from {key_of(r1)}" in refused.error
+    await assert_untouched(world, refused, 1)
+
+    await set_account(r1, "UNLOCK")
+    sources_at_block: list[InstanceKey] = []
+
+    async def note_source() -> None:
+        sources_at_block.extend((await world.executor.read(world.snapshot.instances[key_of(r2)])).sources)
+
+    world.before[StepKind.BLOCK] = note_source
+    finished = await switch_over(world, STRICT)
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert sources_at_block == [key_of(r1)]
+    p.kill()  # Only the replica that has moved can acknowledge now.
+    await asyncio.wait_for(insert(r1, 2), 10)
+    await eventually(partial(has_row, r2, 2), within=10)
+
+
+async def test_only_acknowledging_replica_tries_its_login_and_returns(world: LabWorld) -> None:
+    p, r1, r2 = world.fleet
+    side, replica = ("slave", "SLAVE") if p.flavor is Flavor.MARIADB else ("replica", "REPLICA")
+    await r1.execute(f"STOP {replica}", f"SET GLOBAL rpl_semi_sync_{side}_enabled = OFF", f"START {replica}")
+    await eventually(partial(is_replicating, r1), within=20)
+    await set_account(r1, "LOCK")
+    refused = await switch_over(world, STRICT, start_replication=False)
+    assert f"{key_of(r2)} could not replicate from {key_of(r1)}" in refused.error
+    await assert_untouched(world, refused, 1)
+
+    await set_account(r1, "UNLOCK")
+    world.before[StepKind.BLOCK] = lambda: asyncio.wait_for(insert(p, 2), 5)
+    finished = await switch_over(world, STRICT, start_replication=False)
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    await asyncio.wait_for(insert(r1, 3), 10)
+    await eventually(partial(has_row, r2, 3), within=10)
+
+
+@pytest.mark.mysql
+async def test_login_is_tried_without_gtids(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    await switch_gtid_off(*fleet)
+    world = await LabWorld.of(fleet)
+    try:
+        await set_account(fleet["r1"], "LOCK")
+        await assert_untouched(world, await switch_over(world), 1)
+    finally:
+        world.executor.stop()
+
+
+async def test_long_write_is_left_alone_or_waited_for(world: LabWorld) -> None:
+    p, r1, _ = world.fleet
+    doublings = (f"INSERT INTO app.jobs SELECT id + {2**power}, 0 FROM app.jobs" for power in range(15))
+    await p.execute("CREATE TABLE app.jobs (id INT PRIMARY KEY, done INT)", "INSERT INTO app.jobs VALUES (0, 0)")
+    await p.execute(*doublings)
+    await world.fleet.caught_up()
+    with await asyncio.to_thread(p.connect, account=world.fleet.credentials.app) as job:
+
+        async def begin_job() -> None:
+            await asyncio.to_thread(job.begin)
+            await asyncio.to_thread(job.query, "UPDATE app.jobs SET done = 1")
+
+        # It begins after the wait for long writes, so the end of the drain finds it.
+        world.before[StepKind.BLOCK] = begin_job
+        refused = await switch_over(world, DRAINING)
+        assert "(rows: 32768), and was left alone: wait for it with `--wait-for-writes" in refused.error
+        await assert_untouched(world, replace(refused, steps=()), 1)
+        await assert_untouched(world, await switch_over(world, DRAINING), 2)
+
+        waiting = asyncio.create_task(switch_over(world, DRAINING, wait_for_writes=timedelta(minutes=1)))
+        await eventually(lambda: "other writes go on" in world.executor.progress(key_of(p)), within=20)
+        await insert(p, 3)
+        await asyncio.to_thread(job.commit)
+        finished = await waiting
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert await r1.query("SELECT MIN(done) AS done FROM app.jobs") == [{"done": 1}]
+
+
+async def test_statement_that_cannot_be_rolled_back_is_left_alone(world: LabWorld) -> None:
+    p = world.fleet.primary
+    await p.execute("CREATE TABLE app.old (id INT) ENGINE = MyISAM", "INSERT INTO app.old VALUES (1), (2)")
+    job = asyncio.create_task(p.execute("/* nightly */ UPDATE app.old SET id = id + 10 + SLEEP(3)", timeout_s=60))
+    running = "SELECT 1 FROM information_schema.processlist WHERE state = 'User sleep' AND time >= 1"
+    await eventually(partial(p.query, running), within=10)
+    refused = await switch_over(world, DRAINING, wait_for_writes=timedelta(milliseconds=200))
+    await job
+    assert "in one statement, and was left alone" in refused.error
+    assert await p.query("SELECT id FROM app.old") == [{"id": 11}, {"id": 12}]
+
+
+async def test_transaction_that_outlasts_the_drain_never_sees_a_read_only_server(world: LabWorld) -> None:
+    p, r1, _ = world.fleet
+    errors = []
+    with await asyncio.to_thread(p.connect, account=world.fleet.credentials.app) as slow:
+        await asyncio.to_thread(slow.begin)
+        await asyncio.to_thread(slow.query, "INSERT INTO app.writes (id) VALUES (1)")
+
+        async def go_on() -> None:
+            with pytest.raises(pymysql.OperationalError) as raised:
+                await asyncio.to_thread(slow.query, "INSERT INTO app.writes (id) VALUES (2)")
+            errors.append(raised.value.args[0])
+
+        world.after[StepKind.BLOCK] = go_on
+        finished = await switch_over(world, DRAINING)
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert errors in ([2006], [2013])
+    assert (await is_writable(r1), await rows(r1)) == (True, [])
