@@ -8,8 +8,10 @@ from pathlib import Path
 import grpc
 import pytest
 
+from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
+from tests.support.http import fetch
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.imports import make_outside_source, start_import
 from tests.support.lab.replication import is_replicating
@@ -173,3 +175,51 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
         await eventually(partial(_has_imported, fleet["a"], source), within=20)
         assert not await fleet["a"].query("SHOW DATABASES LIKE 'private'")
         assert "after-rotation" not in f"{output}{suite.logs()}{await suite.node(1).recoveries()}"
+
+
+async def test_odd_names_and_error_texts_break_no_list(lab: Lab, tmp_path: Path) -> None:
+    """MariaDB accepts more characters in the name of a channel than MySQL does."""
+    fleet = await lab.deploy("p -> a x", flavor=Flavor.MARIADB)
+    (p, a, source), account, odd = fleet, fleet.credentials.replication, "\\_'\"%s{0}[/red]\x1b[2J<b>"
+    await make_outside_source(source, [p, a])
+    async with suite_of(fleet, tmp_path, seeds=[p.endpoint, a.endpoint]) as suite:
+        operator, node = Operator(suite, fleet), suite.node(1)
+        await suite.leader()
+        await eventually(node.primaries, within=60, retry_on=grpc.aio.AioRpcError)
+        await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
+        (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
+        await p.query(
+            "CHANGE MASTER %s TO MASTER_HOST=%s, MASTER_PORT=%s, MASTER_USER=%s, MASTER_PASSWORD=%s,"
+            " MASTER_USE_GTID=slave_pos, MASTER_SSL=0",
+            (odd, source.host, source.port, account.user, account.password),
+        )
+        await p.execute("START ALL SLAVES")
+
+        async def shows(command: str, text: str) -> bool:
+            return text in await operator.run(command, code=None)
+
+        await eventually(partial(shows, "members {p}", ": found"), within=20)
+        await operator.run("upstream accept {p}")
+        await operator.run("switchover {p} --to {a}")
+        assert await _channels(a) == [odd]
+
+        await source.execute("SET sql_log_bin = 0", f"CREATE TABLE app.`{odd}` (text TEXT)")
+        await source.execute("SET NAMES latin1", f"INSERT INTO app.`{odd}` VALUES ('é')")
+        await eventually(partial(shows, "findings --output json", "1146"), within=30, message=suite.logs)
+        lists = (
+            "status --full",
+            "topology",
+            "findings",
+            "blockers",
+            "recoveries",
+            "audit",
+            "members {a}",
+            "explain {a}",
+        )
+        for command in (*lists, *(f"recoveries {recovery.recovery_id}" for recovery in await node.recoveries())):
+            for option in ("", " --output json"):
+                output = await operator.run(command + option, code=None)
+                assert "\x1b" not in output
+                assert not any(line.startswith("primacy:") for line in output.splitlines()), output
+        for path in ("all-instances", "problems", "replication-analysis", "audit-recovery", "audit"):
+            assert (await fetch(node.node.base_port + Service.GATEWAY.value, f"/api/{path}")).status == 200
