@@ -8,9 +8,13 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
+from google.protobuf import json_format
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, CheckRoutersResponse
+
 from services.gateway import metrics, routers
 from services.gateway.authentication import Authentication, Unauthenticated, problem_of
 from services.gateway.console.console import FEED, Console
+from services.gateway.directory import plain
 from services.gateway.enrollment import Enrollments
 from services.gateway.http import (
     JSON,
@@ -72,7 +76,6 @@ class Gateway:
         self._methods = methods
         self._rpcs = Rpcs(calls, methods)
         self._routing = routing
-        self._routers = routers.Routers()
         self._orchestrator = orchestrator
         self._openapi = b""
         # More calls of one viewer would wait in the service, and those of nodes behind them.
@@ -109,7 +112,7 @@ class Gateway:
             caller = self._authentication.caller(shown)
         except Unauthenticated as error:
             if request.path.startswith(ROUTES) and error.status != 503:
-                self._routers.note_refusal(request, scope["state"][CONNECTION].client)
+                self._routing.note_refusal(request, scope["state"][CONNECTION].client)
             return _refused(request, error.status, str(error))
         if request.path in self._methods:  # The service decides by the role.
             presented.set(shown)
@@ -125,11 +128,10 @@ class Gateway:
             presented.set(shown)
             return await self._orchestrator.answer(request, caller.name)
         if request.path.startswith(ROUTES):
-            with self._routers.following(request, scope["state"][CONNECTION].client):
-                return await self._routing.stream(request, lambda: self._reader(shown) is not None, receive, send)
+            client = scope["state"][CONNECTION].client
+            return await self._routing.stream(request, client, lambda: self._reader(shown) is not None, receive, send)
         if request.path == routers.PATH:
-            lines = (f"{name} {state}\n" for name, state in sorted(self._routers.states().items()))
-            return Response(200, "".join(lines).encode())
+            return await self._routers(request, caller, receive)
         response = await self._routing.answer(request)
         if response is not None:
             return response
@@ -141,6 +143,21 @@ class Gateway:
             self._openapi = self._openapi or await in_thread(document, self._methods)
             return Response(200, self._openapi, JSON)
         return _refused(request, 404, f"there is nothing at {request.path}; {_OPENAPI} lists all methods")
+
+    async def _routers(self, request: Request, caller: Caller, receive: Receive) -> Response:
+        """List the routers; for recovery, also ask them (POST) or forget one (DELETE)."""
+        known = self._routing.routers
+        if request.method == "GET":
+            reports = known.reports()
+        elif caller.role is not Role.NODE:
+            return _refused(request, 403, "only the services of a node may do this")
+        elif request.method == "DELETE":
+            return Response(200 if known.forget(request.query.get("name", "")) else 404)
+        else:
+            check = json_format.Parse(await read_body(receive), CheckRoutersRequest())
+            wait_s = check.wait.ToTimedelta().total_seconds()
+            reports = await known.check(check.cluster_id, check.epoch, plain(check.server), wait_s)
+        return Response.of_json(json_format.MessageToDict(CheckRoutersResponse(routers=reports)))
 
     def _reader(self, shown: CallerCredentials) -> Caller | None:
         """Return the reader of a stream with its current role; None if its access was revoked."""

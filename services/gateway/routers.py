@@ -1,15 +1,25 @@
-"""Remembers the routers that read this gateway's stream of routes, so that the verdict can report one that stops."""
+"""Remembers the routers that read this gateway's stream of routes, and asks them whether they route to a server.
+
+An open stream proves little: a router that hangs or is cut off keeps it open. So a promotion sends a question through
+the stream, and the router answers with a request of its own. After a bad answer about the primary, or none, the
+question is repeated until the answer is good.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Protocol
 
+from primacy.recovery.v1.node_report_pb2 import RouterReport
+
+from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.system import new_uuid
 
 PATH: Final = "/routers"
 _HEADER: Final = "primacy-router"
@@ -17,67 +27,264 @@ _ID_HEADER: Final = "primacy-router-id"
 """Identifies a router whose address changes, such as a pod. Host names alone are not unique."""
 _GRACE_S: Final = 10.0
 """Longer than a restart of HAProxy, and than its search for a silent stream."""
-_FORGOTTEN_S: Final = 3600.0
-"""A router that was retired cannot be told from one that has failed. One that is refused keeps trying, so it stays."""
+_FORGOTTEN_S: Final = 24 * 3600.0
+"""A router that was retired looks like one that has failed. One that is refused keeps trying, so it stays."""
+_ASK_AGAIN_S: Final = 2.0
+_ANSWERABLE_S: Final = 30.0
 _MOST_ROUTERS: Final = 2_000
+_LONGEST_ERROR: Final = 200
+
+
+class Directory(Protocol):
+    """The part of `DirectoryFollower` that routers depend on."""
+
+    next_change: asyncio.Event
+
+    def primary_of(self, cluster: str) -> PublishedPrimary | None: ...
+
+    def notify_change(self) -> None: ...
 
 
 @dataclass(slots=True)
-class _Router:
-    """Times are monotonic; `followed_s` is the end of its last stream, or its first attempt."""
+class _Route:
+    """What a router is known to have for one name of a cluster.
 
-    followed_s: float
+    Attributes:
+        epoch: That of `primary`; 0 = the router has not followed this gateway, and can know no later primary.
+        errors: Why it does not route to a server, by the endpoint in the last question.
+    """
+
+    cluster_id: str
+    epoch: int
+    primary: str
+    errors: dict[str, str] = field(default_factory=dict)
+    asked_s: float = float("-inf")
+
+
+@dataclass(slots=True)
+class Question:
+    """Asks a router whether it can connect to `server`, and which primary it has for the cluster with this `name`."""
+
+    id: str
+    name: str
+    server: str
+    asked_s: float
+    is_answered: bool = False
+
+
+@dataclass(slots=True)
+class Router:
+    """One router. Times are monotonic; `followed_s` is the end of its last stream.
+
+    Attributes:
+        streams: The names of the clusters in each open stream.
+        is_mute: It has not answered the last question in time.
+    """
+
+    name: str
     contact_s: float
-    stream_count: int = 0
+    followed_s: float = float("-inf")
+    streams: list[Sequence[str]] = field(default_factory=list)
+    routes: dict[str, _Route] = field(default_factory=dict)
+    questions: list[Question] = field(default_factory=list)
     is_refused: bool = False
+    is_mute: bool = False
+
+    @property
+    def has_followed(self) -> bool:
+        """Whether it was ever accepted. Any client can pose as a router that is refused."""
+        return self.followed_s > float("-inf")
 
 
 class Routers:
     """The routers by id, or else by name and address. A request without a name is not one of a router."""
 
-    def __init__(self, now_s: Callable[[], float] = monotonic_s) -> None:
+    def __init__(self, directory: Directory, now_s: Callable[[], float] = monotonic_s) -> None:
+        self._directory = directory
         self._now_s = now_s
-        self._routers: dict[str, _Router] = {}
+        self._routers: dict[str, Router] = {}
+        self._next_answer = asyncio.Event()
 
-    @contextmanager
-    def following(self, request: Request, client: str) -> Iterator[None]:
-        """Record a stream for the length of a block; `client` is its `host:port`."""
+    # What routers do. `client` is the `host:port` of a request, and `names` are the clusters in it.
+
+    @contextlib.contextmanager
+    def following(self, request: Request, client: str, names: Sequence[str]) -> Iterator[Router]:
+        """Record a stream for the length of a block."""
         router = self._of(request, client)
-        router.stream_count += 1
-        router.is_refused = False
+        router.streams.append(names)
+        router.is_refused = router.is_mute = False
+        for name, primary in self._primaries(names):
+            errors = router.routes[name].errors if name in router.routes else {}
+            router.routes[name] = _Route(primary.cluster_id, primary.epoch, primary.endpoint, errors)
         try:
-            yield
+            yield router
         finally:
-            router.stream_count -= 1
+            router.streams.remove(names)
             router.followed_s = router.contact_s = self._now_s()
 
-    def note_refusal(self, request: Request, client: str) -> None:
+    def note_refusal(self, request: Request, client: str, names: Sequence[str]) -> None:
         router = self._of(request, client)
         router.is_refused, router.contact_s = True, self._now_s()
+        for name, primary in self._primaries(names):
+            router.routes.setdefault(name, _Route(primary.cluster_id, 0, primary.endpoint))
+        self._notify()
 
-    def states(self) -> dict[str, str]:
-        """Return `following`, `refused` or `silent` for each router."""
+    def questions_for(self, router: Router, names: Sequence[str]) -> list[Question]:
+        """Return the open questions for a stream that is about to send the routes of these clusters."""
+        now_s = self._now_s()
+        for name, primary in self._primaries(names):
+            route = router.routes.get(name)
+            if route is None or route.cluster_id != primary.cluster_id:
+                router.routes[name] = _Route(primary.cluster_id, primary.epoch, primary.endpoint)
+            elif (router.is_mute or route.errors.get(primary.endpoint)) and now_s >= route.asked_s + _ASK_AGAIN_S:
+                self._ask(router, name, primary.endpoint)
+        router.questions = [
+            question
+            for question in router.questions
+            if not question.is_answered and now_s < question.asked_s + _ANSWERABLE_S
+        ]
+        return [question for question in router.questions if question.name in names]
+
+    def note_answer(self, question_id: str, endpoint: str, error: str) -> None:
+        """Record the primary that a router has, and why it cannot connect to the server of a question."""
+        for router in self._routers.values():
+            for question in router.questions:
+                if question.id == question_id and not question.is_answered:
+                    question.is_answered, router.is_mute = True, False
+                    self._learn(router, question, _printable(endpoint), _printable(error))
+        self._notify()
+
+    def _learn(self, router: Router, question: Question, endpoint: str, error: str) -> None:
+        route, primary = router.routes.get(question.name), self._directory.primary_of(question.name)
+        if route is None or primary is None:
+            return
+        error = error and f"cannot connect to {question.server}: {error}"
+        if endpoint == primary.endpoint:
+            route.epoch, route.primary = primary.epoch, endpoint
+        elif question.server == primary.endpoint:
+            error = f"still has {endpoint or 'no server'} as the primary"
+        route.errors[question.server] = error
+
+    # What recovery reads.
+
+    def reports(self) -> list[RouterReport]:
+        """Return one report for each router, and one more for each cluster that it may not route correctly."""
+        reports = []
+        for router in self._current():
+            state = self._state_of(router)
+            reports.append(RouterReport(name=router.name, kind=RouterReport.KIND_HAPROXY, state=state))
+            for name, route in router.routes.items():
+                primary = self._directory.primary_of(route.cluster_id)
+                report = self._report(router, name, primary.endpoint) if primary else None
+                # A name that was lost does no harm until the primary changes.
+                is_harmless = self._directory.primary_of(name) is None and primary and primary.endpoint == route.primary
+                if report is not None and report.state != RouterReport.STATE_FOLLOWING and not is_harmless:
+                    reports.append(report)
+        return reports
+
+    async def check(self, cluster_id: str, epoch: int, server: str, within_s: float) -> list[RouterReport]:
+        """Ask the routers of a cluster about a server; return nothing if this gateway does not learn the epoch."""
+        deadline_s = asyncio.get_running_loop().time() + within_s
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                while (primary := self._directory.primary_of(cluster_id)) is None or primary.epoch < epoch:
+                    await self._directory.next_change.wait()
+        except TimeoutError:
+            return []
+        routes = [
+            (router, name)
+            for router in self._current()
+            for name, route in router.routes.items()
+            if route.cluster_id == cluster_id
+        ]
+        asked = [
+            (router, self._ask(router, name, server))
+            for router, name in routes
+            if self._state_of(router) == RouterReport.STATE_FOLLOWING and self._directory.primary_of(name)
+        ]
+
+        def awaited() -> list[Router]:
+            return [router for router, question in asked if not (question.is_answered or router.is_refused)]
+
+        if asked:
+            self._directory.notify_change()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline_s):
+                while awaited():
+                    await self._next_answer.wait()
+        for router in awaited():
+            router.is_mute = True
+        return [self._report(router, name, server) for router, name in routes if name in router.routes]
+
+    def forget(self, name: str) -> bool:
+        """Forget a router, unless it follows this gateway; return whether it was forgotten."""
+        router = self._routers.get(name)
+        if router is None or (router.streams and not router.is_mute):
+            return False
+        del self._routers[name]
+        return True
+
+    def is_forgotten(self, router: Router) -> bool:
+        """Return whether the streams of a router must end: if it is alive, it becomes known again with its next one."""
+        return router.is_mute and self._routers.get(router.name) is not router
+
+    def _report(self, router: Router, name: str, server: str) -> RouterReport:
+        route, state = router.routes[name], self._state_of(router)
+        is_named = self._directory.primary_of(name) is not None
+        error = route.errors.get(server, "") if is_named else f"follows the name {name}, which the cluster has lost"
+        is_failing = state == RouterReport.STATE_FOLLOWING and error
+        return RouterReport(
+            name=router.name,
+            kind=RouterReport.KIND_HAPROXY,
+            state=RouterReport.STATE_FAILING if is_failing else state,
+            cluster_id=route.cluster_id,
+            epoch=route.epoch,
+            primary=server if is_failing else route.primary,
+            error=error if is_failing else "",
+        )
+
+    def _state_of(self, router: Router) -> RouterReport.State.ValueType:
+        if router.is_refused and not router.streams and self._now_s() - router.contact_s < _GRACE_S:
+            return RouterReport.STATE_REFUSED
+        is_in_contact = router.streams or self._now_s() - router.followed_s < _GRACE_S
+        return RouterReport.STATE_FOLLOWING if is_in_contact and not router.is_mute else RouterReport.STATE_SILENT
+
+    def _current(self) -> list[Router]:
+        """Return the routers by name, without those that are retired and the clusters that they no longer follow."""
         now_s = self._now_s()
         self._routers = {
             name: router
             for name, router in self._routers.items()
-            if router.stream_count or now_s - router.contact_s < _FORGOTTEN_S
+            if router.streams or now_s - router.contact_s < (_FORGOTTEN_S if router.has_followed else _GRACE_S)
         }
-        return {name: _state_of(router, now_s) for name, router in self._routers.items()}
+        for router in self._routers.values():
+            if followed := {name for names in router.streams for name in names}:
+                router.routes = {name: route for name, route in router.routes.items() if name in followed}
+        return [router for _, router in sorted(self._routers.items())]
 
-    def _of(self, request: Request, client: str) -> _Router:
-        new = _Router(self._now_s(), self._now_s())
+    def _ask(self, router: Router, name: str, server: str) -> Question:
+        question = Question(new_uuid().hex, name, server, self._now_s())
+        router.routes[name].asked_s = question.asked_s
+        router.questions.append(question)
+        return question
+
+    def _notify(self) -> None:
+        answered, self._next_answer = self._next_answer, asyncio.Event()
+        answered.set()
+
+    def _primaries(self, names: Sequence[str]) -> list[tuple[str, PublishedPrimary]]:
+        return [(name, primary) for name in names if (primary := self._directory.primary_of(name))]
+
+    def _of(self, request: Request, client: str) -> Router:
         host_name, router_id = (
             re.sub(r"[^\w.-]", "_", request.headers.get(header, "")[:64], flags=re.ASCII)
             for header in (_HEADER, _ID_HEADER)
         )
-        name = router_id or f"{host_name}@{client.rpartition(':')[0]}"
+        new = Router(router_id or f"{host_name}@{client.rpartition(':')[0]}", self._now_s())
         if not host_name or len(self._routers) >= _MOST_ROUTERS:
-            return self._routers.get(name, new)
-        return self._routers.setdefault(name, new)
+            return self._routers.get(new.name, new)
+        return self._routers.setdefault(new.name, new)
 
 
-def _state_of(router: _Router, now_s: float) -> str:
-    if router.stream_count or now_s - router.followed_s < _GRACE_S:
-        return "following"
-    return "refused" if router.is_refused else "silent"
+def _printable(text: str) -> str:
+    return re.sub(r"[^ -~]", "?", text[:_LONGEST_ERROR])

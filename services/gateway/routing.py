@@ -16,6 +16,7 @@ from services.gateway.addresses import Addresses
 from services.gateway.clusters import ClusterFollower, Clusters, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
+from services.gateway.routers import Router, Routers
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.values import parse_duration
 from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
@@ -29,13 +30,18 @@ _MOST_CLUSTERS: Final = 200
 
 
 class Routing:
-    """Answers health checks and streams routes."""
+    """Answers health checks and streams routes.
+
+    Attributes:
+        routers: The readers of the streams.
+    """
 
     def __init__(self, directory: DirectoryFollower, clusters: Clusters, addresses: Addresses) -> None:
         self._directory = directory
         self._clusters = clusters
         self._addresses = addresses
         self._stopping = False
+        self.routers = Routers(directory)
 
     async def answer(self, request: Request) -> Response | None:
         """Return the response to a health check; None for any other path."""
@@ -89,10 +95,16 @@ class Routing:
         return _verdict(not problem, f"{instance} {problem or 'replicates'}")
 
     async def stream(
-        self, request: Request, is_allowed: Callable[[], bool], receive: Receive, send: Send
+        self, request: Request, client: str, is_allowed: Callable[[], bool], receive: Receive, send: Send
     ) -> Response | None:
-        """Send routes until the client disconnects or its access is revoked, or return a refusal."""
-        names = [unquote(name) for name in request.raw_path.removeprefix(ROUTES).split("/")]
+        """Send routes until the client disconnects or its access is revoked, or return a refusal.
+
+        A request with the parameter `answer` is not for a stream: it answers a question that one has sent.
+        """
+        if "answer" in request.query:
+            self.routers.note_answer(*(request.query.get(name, "") for name in ("answer", "primary", "error")))
+            return Response(200)
+        names = _names_in(request)
         if len(names) > _MOST_CLUSTERS:
             return Response(400, f"a stream can have at most {_MOST_CLUSTERS} clusters\n".encode())
         try:
@@ -103,8 +115,13 @@ class Routing:
         headers = [(b"content-type", b"text/plain; charset=utf-8"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         site = request.query.get("site", "")
-        await while_connected(receive, self._send_routes(names, max_lag, site, is_allowed, send))
+        with self.routers.following(request, client, names) as router:
+            await while_connected(receive, self._send_routes(router, names, max_lag, site, is_allowed, send))
         return None
+
+    def note_refusal(self, request: Request, client: str) -> None:
+        """Record that the credential in a request for routes was refused; `client` is its `host:port`."""
+        self.routers.note_refusal(request, client, _names_in(request)[:_MOST_CLUSTERS])
 
     def stop(self) -> None:
         """End all streams."""
@@ -112,9 +129,16 @@ class Routing:
         self._directory.notify_change()
 
     async def _send_routes(
-        self, names: Sequence[str], max_lag: timedelta, site: str, is_allowed: Callable[[], bool], send: Send
+        self,
+        router: Router,
+        names: Sequence[str],
+        max_lag: timedelta,
+        site: str,
+        is_allowed: Callable[[], bool],
+        send: Send,
     ) -> None:
-        while is_allowed() and not self._stopping:
+        sent_ids: set[str] = set()
+        while is_allowed() and not self._stopping and not self.routers.is_forgotten(router):
             changed = self._directory.next_change
             lines, interval_s = [], _HEARTBEAT_S
             for name in names:
@@ -122,9 +146,15 @@ class Routing:
                     # A report from across a cut must expire before the local gateway withdraws the primary.
                     valid_s = self._directory.failure_timeout_s(primary) / 2
                     interval_s = min(interval_s, valid_s / 3)
-                    # A router ends a drain by itself when the report expires.
                     valid_s = round(min(valid_s, self._directory.drain_left_s(primary) or valid_s), 3)
                     lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(name, primary, max_lag, site)} ;\n")
+            questions = self.routers.questions_for(router, names)
+            lines += (
+                f"? {question.id} {quote(question.name, safe=':')} {self._server(question.server)} ;\n"
+                for question in questions
+                if question.id not in sent_ids
+            )
+            sent_ids = {question.id for question in questions}
             await send({"type": "http.response.body", "body": "".join(lines).encode() or b"\n", "more_body": True})
             with contextlib.suppress(TimeoutError):
                 # All streams wake up together, which costs less than a turn of the loop for each.
@@ -136,11 +166,17 @@ class Routing:
         cluster = self._clusters.of(primary)
         members = cluster.members or {}
         # Every member is resolved, so that the address is known when it is promoted.
-        servers = {name: f"{quote(name, safe=':')}={self._addresses.of(name)}" for name in (primary.endpoint, *members)}
-        fields = [primary.cluster_id, str(primary.epoch), cluster.standing(primary), servers[primary.endpoint]]
+        servers = {name: self._server(name) for name in (primary.endpoint, *members)}
+        standing: str = cluster.standing(primary)
+        if standing is Standing.DRAINING:  # A router ends the drain by itself if no gateway does.
+            standing += f"={self._directory.drain_left_s(primary):.3f}"
+        fields = [primary.cluster_id, str(primary.epoch), standing, servers[primary.endpoint]]
         marks = self._readers(primary, cluster, max_lag, site, self._directory.distant_replicas(cluster_name, primary))
         readers = [f"{mark}{servers[name]}" for name, mark in marks.items()]
         return " ".join(fields + (readers if members else ["?"]))
+
+    def _server(self, endpoint: str) -> str:
+        return f"{quote(endpoint, safe=':')}={self._addresses.of(endpoint)}"
 
     def _readers(
         self, primary: PublishedPrimary, cluster: ClusterFollower, max_lag: timedelta, site: str, distant: set[str]
@@ -156,6 +192,10 @@ class Routing:
             if not chosen and self._directory.policy_of(primary).read_from_primary:
                 chosen = [primary.endpoint]
         return {name: "" if name in chosen else "!" for name in fresh}
+
+
+def _names_in(request: Request) -> list[str]:
+    return [unquote(name) for name in request.raw_path.removeprefix(ROUTES).split("/")]
 
 
 def _verdict(is_up: bool, text: str) -> Response:

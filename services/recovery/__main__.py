@@ -168,7 +168,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         add_audit_record=lambda record: server.audit_trail.add(record),
         open_executor=open_executor,
         logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
-        gateway_routers=GatewayClient(settings).routers,
+        gateway=GatewayClient(settings),
         provision=lambda keys: partial(provision, replace(inputs.reach.connection, pins=keys), reader_connection),
         telemetry=telemetry,
         hooks=inputs.hooks,

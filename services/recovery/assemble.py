@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -45,7 +45,8 @@ from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
-from services.recovery.clients.nodes import GroupWatch, Logins
+from services.recovery.clients.nodes import Gateway, GroupWatch, Logins
+from services.recovery.clients.routers import RouterChecks
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
 from services.recovery.controller.declarations import Declarations
@@ -77,6 +78,7 @@ from services.recovery.integrations.publish.proxysql import (
     ProxysqlServer,
     hostgroups_version,
     resumed_hostgroups,
+    routed_primaries,
     wanted_hostgroups,
 )
 from services.recovery.integrations.publish.stores import (
@@ -119,7 +121,6 @@ class RecoveryPorts:
         open_executor: Provides the executor for the lifetime of the service, from what the node knows and the pinned
             keys of servers.
         logins: Returns the checks of this node's accounts on the servers.
-        gateway_routers: Returns the routers that the gateway of this node knows; None if it is not healthy.
         provision: Returns the function that prepares a blank server.
         hooks: Returns the hooks that are configured now.
         targets: Returns the targets of notifications that are configured now.
@@ -131,7 +132,7 @@ class RecoveryPorts:
     add_audit_record: Callable[[AuditRecord], None]
     open_executor: Callable[[NodeState, KeyPins], AbstractContextManager[Executor]]
     logins: Callable[[RecoveryNode, KeyPins], Logins]
-    gateway_routers: Callable[[], Awaitable[Mapping[str, str] | None]]
+    gateway: Gateway
     provision: Callable[[KeyPins], Provision]
     telemetry: Telemetry
     hooks: Callable[[], Hooks]
@@ -186,9 +187,11 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         )
         caller = HookCaller(ports.open_hook_channel, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
         stack.callback(caller.close)
+        routers: RouterChecks = RouterChecks(lambda: node, lambda: group, ports.gateway, (proxies, stores))
         by_kind: dict[StepKind, SideEffectHandler] = {
             StepKind.HOOK: caller.execute,
             StepKind.STORE: calls.of_stores(stores.execute),
+            StepKind.ROUTE: routers.execute,
         }
         changed = asyncio.Event()
         session_id = str(new_uuid())
@@ -208,7 +211,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             executor,
             stops,
             settings.drain_timeout,
-            SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call),
+            SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, routers),
             agents,
         )
         app = RecoveryApp(node)
@@ -252,10 +255,10 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             node,
             feeds,
             logins,
-            lambda: [*filter(None, proxies.errors.values()), *stores.errors],
+            (proxies, stores),
             proxies.monitor_removals,
             ports.open_channel,
-            ports.gateway_routers,
+            ports.gateway,
         )
         health = HealthMonitor(app, group.view)
         add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
@@ -276,9 +279,11 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(
-                HealthServicer(health, node_state.cluster_or_standby), server
+                HealthServicer(health, node_state.cluster_or_standby, routers.forget), server
             )
-            node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(NodeReportServicer(group.report), server)
+            node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(
+                NodeReportServicer(group.report, routers), server
+            )
             testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
             notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
 
@@ -321,6 +326,7 @@ def proxysql_of(
         lambda: (wanted_hostgroups if leads() else resumed_hostgroups)(node_state, settings.proxysql_hostgroups),
         lambda: (hostgroups_version if leads() else resumed_hostgroups)(node_state, settings.proxysql_hostgroups),
         settings.key_value_interval,
+        lambda: routed_primaries(node_state, settings.proxysql_hostgroups) if leads() else (),
     )
 
 

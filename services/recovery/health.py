@@ -19,6 +19,7 @@ from typing import Final, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
+from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.standbys import standbys_of
@@ -27,6 +28,7 @@ from services.recovery.core.health.agents import Reports, agent_problems, agents
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready
 from services.recovery.core.health.lag_history import LagHistory, highest_lag
 from services.recovery.core.health.readiness import DryRun
+from services.recovery.core.health.routers import doubtful_routes, misrouted
 from services.recovery.core.health.story import ClusterFacts, story_of
 from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -107,6 +109,7 @@ class HealthMonitor:
         """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
         self._remedies: Mapping[str, Mapping[str, str]] = {}
         self._agents: Mapping[str, Reports] = {}
+        self._routes: Mapping[str, Sequence[RouterReport]] = {}
         self._assessed: dict[str, object] = {}
         """The evidence of the last assessment of each cluster, oldest first."""
         self._rehearsed: dict[str, _Rehearsed] = {}
@@ -213,6 +216,7 @@ class HealthMonitor:
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
         self._rebuild_obstacles = view.rebuild_obstacles
+        self._routes = doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self._held = held = defaultdict[str, list[BlockedFinding]](list)
         self._remedies = remedies = defaultdict[str, dict[str, str]](dict)
@@ -242,6 +246,7 @@ class HealthMonitor:
             self._blocked.get(cluster_id),
             self._remedies.get(cluster_id),
             self._agents.get(cluster_id),
+            self._routes.get(cluster_id),
         )
 
     def _assess(self, cluster: Cluster, topology: TopologySnapshot) -> pb.ClusterHealth:
@@ -252,6 +257,7 @@ class HealthMonitor:
         policy = self._app.node.policies.policy(cluster_id, primary.key if primary else None)
         gates = self._app.gates_ahead(primary, Observation(shared.observers)) if primary else ()
         obstacles = (
+            *(misrouted(self._routes.get(cluster_id, ()), published.endpoint) if published else ()),
             *filter(None, [self._logins.get(cluster_id)]),
             *readiness.gate_problems(self._blocked.get(cluster_id, ()), gates),
             *shared.obstacles,

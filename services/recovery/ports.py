@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Protocol
 
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.agents import LogOffer
@@ -189,6 +190,18 @@ SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResu
 CallHook = Callable[[HookCall], Coroutine[Any, Any, HookOutcome]]
 
 
+class Routers(Protocol):
+    """What leads applications to a primary: HAProxy, ProxySQL, key-value stores, virtual IPs and hooks."""
+
+    def exist(self, cluster_id: str) -> bool:
+        """Return whether a cluster may have a router that can confirm a new primary."""
+
+    async def obstacles(
+        self, cluster_id: str, primary: InstanceKey, successor: InstanceKey, hooks: Hooks, within: timedelta
+    ) -> list[Condition]:
+        """Ask them now; return why applications would have no writer after a switchover with these hooks."""
+
+
 @dataclass(frozen=True, slots=True)
 class SideEffectHandlers:
     """The side effects of this node's recoveries, and the components that run them.
@@ -201,6 +214,7 @@ class SideEffectHandlers:
     stores: tuple[str, ...]
     by_kind: Mapping[StepKind, SideEffectHandler]
     call: CallHook
+    routers: Routers
 
 
 LockOut = Callable[[], tuple[Step, LeaseGuard] | None]

@@ -32,6 +32,7 @@ class _Report(NamedTuple):
     epoch: int
     standing: Standing
     primary: InstanceKey
+    drain_end_s: float
 
 
 class Router:
@@ -54,7 +55,7 @@ class Router:
     def is_holding(self) -> bool:
         """Whether new connections wait for the end of a drain."""
         route = self._route
-        return route is not None and route.standing is Standing.DRAINING and self._world.now_s < route.expire_s
+        return route is not None and self._world.now_s < route.drain_end_s
 
     async def _follow(self, node: Node) -> None:
         while True:
@@ -73,16 +74,20 @@ class Router:
             if (fields := message.get("body", b"").decode().split()) and self._world.is_open(node.host, self._host):
                 _, valid_s, _, epoch, standing, primary = fields[:6]
                 endpoint = InstanceKey.parse(primary.partition("=")[0])
-                self._take(node, _Report(self._world.now_s + float(valid_s), int(epoch), Standing(standing), endpoint))
+                (standing, _, drain_s), now_s = standing.partition("="), self._world.now_s
+                drain_end_s = now_s + float(drain_s or 0)
+                self._take(node, _Report(now_s + float(valid_s), int(epoch), Standing(standing), endpoint, drain_end_s))
 
         assert node.routing is not None
-        await node.routing.stream(self._request, lambda: True, receive, send)
+        await node.routing.stream(self._request, f"{self._host}:0", lambda: True, receive, send)
 
     def _take(self, node: Node, report: _Report) -> None:
         self._reports[node], before, route = report, self.primary(), self._route
         valid = (other for other in self._reports.values() if other.expire_s > self._world.now_s)
         best = min(valid, key=lambda other: (-other.epoch, _STANDINGS.index(other.standing)))
         is_confirmed = route is not None and best.epoch == route.epoch and best.standing is not Standing.UNVERIFIED
+        if route is not None and is_confirmed and _STANDINGS.index(best.standing) > _STANDINGS.index(Standing.CURRENT):
+            best = best._replace(drain_end_s=route.drain_end_s)
         if route is None or best.epoch > route.epoch or is_confirmed:
             self._route = best
         if self.primary() != before:

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.analysis import assemble as analysis
 from services.analysis.core.changelog import Past
@@ -174,9 +175,6 @@ class Node:
     async def _run_recovery(self, process: Process) -> None:
         settings = _settings(RecoverySettings, self.site, hook_points=self._installation.hook_points)
 
-        async def gateway_routers() -> Mapping[str, str] | None:
-            return {} if self.runs(Service.GATEWAY) else None
-
         ports = recovery.RecoveryPorts(
             open_channel=process.open_channel,
             open_hook_channel=process.open_channel,
@@ -186,7 +184,7 @@ class Node:
                 ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
             ),
             logins=lambda node, _: _Logins(node),
-            gateway_routers=gateway_routers,
+            gateway=_Gateway(self),
             provision=lambda _: _provision,
             telemetry=Telemetry(settings, "recovery"),
             hooks=lambda: settings.hooks,
@@ -282,6 +280,22 @@ class _Unused:
 
     async def look_up(self, host: str) -> LookupResult:
         return LookupResult()
+
+
+class _Gateway:
+    """Knows no HAProxy."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    async def routers(self) -> Sequence[RouterReport] | None:
+        return () if self._node.runs(Service.GATEWAY) else None
+
+    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
+        return await self.routers()
+
+    async def forget(self, name: str) -> bool:
+        return False
 
 
 class _Logins:

@@ -43,14 +43,16 @@ class Routed:
 
 @asynccontextmanager
 async def haproxy_of(
-    suite: Suite, fleet: Fleet, source: PackageSource = SOURCE
+    suite: Suite, fleet: Fleet, source: PackageSource = SOURCE, token_file: Path | None = None
 ) -> AsyncIterator[tuple[HaProxy, str, int]]:
     """Start HAProxy; yield it, the name of the cluster, and the port for writes."""
     request = discovery_pb2.GetTopologyRequest(cluster=fleet.primary.endpoint)
     snapshot = (await suite.running[0].discovery.GetTopology(request, timeout=30)).snapshot
     name = snapshot.clusters[0].alias or snapshot.clusters[0].cluster_id
     port = ports_in_a_row(3)
-    gateways = Gateways(tuple(node.node.endpoint(Service.GATEWAY) for node in suite.nodes), port + 2)
+    gateways = Gateways(
+        tuple(node.node.endpoint(Service.GATEWAY) for node in suite.nodes), port + 2, token_file=token_file
+    )
     cluster = RoutedCluster(name, tuple((each.host, each.port) for each in fleet))
     text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:

@@ -15,6 +15,7 @@ import typer
 from primacy.recovery.v1 import planned_work_pb2 as pb
 
 from services.ctl.arguments import (
+    ForceOption,
     PlanOption,
     ReasonOption,
     WaitTimeoutOption,
@@ -122,6 +123,7 @@ async def drain(
         str, typer.Option("--for", "--duration", metavar="DURATION", help="Length of the downtime; default: 12h.")
     ] = "",
     reason: ReasonOption = "",
+    force: ForceOption = False,
     plan: PlanOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
 ) -> None:
@@ -137,6 +139,7 @@ async def drain(
         duration=parse_optional_span(duration),
         owner=requester(),
         reason=reason,
+        force=force,
         validate_only=plan,
     )
     await _Work(session, wait_timeout).complete(request, f"{instance or host or site} is drained, and may be stopped")
@@ -188,6 +191,7 @@ async def roll(
     resume: Annotated[bool, typer.Option("--resume", help="Continue an unfinished roll with another command.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Discard the progress of an unfinished roll.")] = False,
     reason: ReasonOption = "",
+    force: ForceOption = False,
     plan: PlanOption = False,
     wait_timeout: Annotated[str, typer.Option(metavar="DURATION", help="Longest wait between two commands.")] = "30m",
 ) -> None:
@@ -220,6 +224,7 @@ async def roll(
         ignored_options=ignore_option,
         owner=requester(),
         reason=reason,
+        force=force,
         validate_only=plan,
     )
     with continues(_REPEAT):

@@ -1,4 +1,4 @@
-"""`primacy routing`: configurations of load balancers."""
+"""`primacy routing`: configurations of load balancers, and those that are gone."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from typing import Annotated
 
 import typer
 from primacy.discovery.v1 import discovery_pb2 as pb
+from primacy.recovery.v1.health_pb2 import ForgetRouterRequest
 
 from services.ctl.arguments import parse_seconds
-from services.ctl.client import DISCOVERY, Suite, known_nodes
+from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, command
+from services.ctl.text import line
 from services.ctl.views.haproxy import SCRIPT, STATE_FILE, Gateways, RoutedCluster, configuration, script
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
 
-app = typer.Typer(help="Print the configuration of a load balancer.", no_args_is_help=True)
+app = typer.Typer(help="Print the configuration of a load balancer, or forget one.", no_args_is_help=True)
 
 
 @command(app, "haproxy")
@@ -92,6 +94,19 @@ async def haproxy(
 def haproxy_script() -> None:
     """Print the Lua script that the HAProxy configuration loads. Save it in the same directory, as primacy.lua."""
     print(script(), end="")
+
+
+@command(app, "forget", timeout="15s")
+async def forget(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="ROUTER", help="Its name, as `primacy status` shows it.")],
+) -> None:
+    """Forget an HAProxy that is permanently gone, so that it no longer raises alarms or prevents switchovers.
+
+    One that still runs becomes known again when it contacts a node.
+    """
+    response = await session.suite.first(HEALTH.call(lambda stub: stub.ForgetRouter, ForgetRouterRequest(name=name)))
+    session.show(lambda: [line(f"The router {name} is forgotten.")], response)
 
 
 async def _cluster(suite: Suite, name: str) -> RoutedCluster:

@@ -12,6 +12,7 @@ from primacy.recovery.v1 import recovery_pb2_grpc
 from services.ctl.arguments import (
     CatchUpOption,
     ExpectEpochOption,
+    ForceOption,
     FullPlanOption,
     PlanOption,
     ReasonOption,
@@ -66,6 +67,7 @@ async def switchover(
     catch_up: CatchUpOption = "",
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
+    force: ForceOption = False,
     plan: PlanOption = False,
     full: FullPlanOption = False,
     expect_successor: ExpectSuccessorOption = "",
@@ -77,8 +79,8 @@ async def switchover(
     """Replace a healthy primary with one of its replicas, without losing data.
 
     Everything is checked before writes are blocked. If anything fails before the promotion, all changes are rolled back
-    and the old primary accepts writes again. Exit code 0 if it succeeded, 5 if a server does not replicate from the new
-    primary, 1 if it failed or was cancelled; `stall` is the time during which applications could not commit.
+    and the old primary accepts writes again. Exit code 0 if it succeeded, 5 if a replica or a router does not follow
+    the new primary, 1 if it failed or was cancelled; `stall` is the time during which applications could not commit.
     """
     # The new primary needs about as long to apply a long write.
     writes_s = 2 * parse_seconds(wait_for_writes) if wait_for_writes else 0
@@ -95,6 +97,7 @@ async def switchover(
         owner=requester(),
         reason=reason,
         skip_hooks=skip_hooks,
+        force=force,
         validate_only=plan,
         expected_successor=parse_endpoint(expect_successor) if expect_successor else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),

@@ -2,6 +2,7 @@
 --
 -- One task per gateway reads its stream of routes (docs/reference/http.md, "The stream of routes"). Servers change only when a
 -- report arrives, so they keep their state while no gateway responds.
+-- A gateway may also ask whether HAProxy can connect to a server, before and after its promotion.
 -- There are no locks: HAProxy runs one task at a time, and `tune.lua.forced-yield` lets each finish its line.
 
 local RELAY_PORT = assert(tonumber(os.getenv("PRIMACY_RELAY_PORT")), "generate haproxy.cfg with `primacy routing`")
@@ -11,7 +12,10 @@ local ROUTER_ID = os.getenv("PRIMACY_ROUTER_ID") -- Unique, and the same when th
 local START_S = 2 -- The saved routes may be old, so the gateways get this long to answer first.
 local SILENCE_S = 4 -- A gateway sends a line every second.
 local RETRY_MS = 500
-local HOLD_MS = 4 -- Interval at which a held connection is checked.
+local HOLD_MS = 3 -- Interval at which a held connection is checked.
+local CHECKS_PER_S = 8000 -- Of all held connections together. 800 of them took a core at the interval above.
+local LOGIN_S = 1.2 -- For each step of a login. A little more than `timeout connect`.
+local SHARED_S = 0.2
 
 -- Within an epoch, the report with the highest rank decides.
 local STANDINGS = {
@@ -26,8 +30,10 @@ local STANDINGS = {
 
 local gateways = {} -- Names of the servers of the relay.
 local clusters = {} -- By name: the backends, the last report of each gateway, and the route in force.
+local logins = {} -- The last login at each address: when it has ended, and its problem.
 local starting = true
 local unsaved = false
+local last_check = 0 -- The latest time at which a held connection will be checked.
 
 local function now()
     local time = core.now()
@@ -35,11 +41,12 @@ local function now()
 end
 
 local function parse(line)
-    local name, valid_s, id, epoch, standing, primary, replicas =
-        line:match("^(%S+) (%S+) (%S+) (%d+) (%a+) (%S+:%d+=%S*) ?(.*)$")
+    local name, valid_s, id, epoch, standing, drain_s, primary, replicas =
+        line:match("^(%S+) (%S+) (%S+) (%d+) (%a+)=?([%d.]*) (%S+:%d+=%S*) ?(.*)$")
     if clusters[name] and STANDINGS[standing] and tonumber(valid_s) then
         return clusters[name], {
             expires = now() + tonumber(valid_s),
+            drain_end = now() + (tonumber(drain_s) or 0),
             id = id,
             epoch = tonumber(epoch),
             standing = standing,
@@ -146,6 +153,10 @@ local function decide(cluster)
         if route and route.primary:match("^.*=") == best.primary then
             best.primary = route.primary
         end
+        -- On a busy node, contact with the leader lapses. That is no evidence that the drain has ended.
+        if route and route.id == best.id and route.epoch == best.epoch and not STANDINGS[best.standing].has_leader then
+            best.drain_end = route.drain_end
+        end
         cluster.route = best
         apply(cluster)
     end
@@ -213,8 +224,18 @@ local function identification()
     return headers
 end
 
--- Reads the stream of a gateway until it ends, and returns why it did.
-local function read_stream(socket, gateway, path)
+-- Calls a function with a new socket, and returns its result or its error.
+local function with_socket(use, ...)
+    local socket = core.tcp()
+    local _, result = pcall(use, socket, ...)
+    -- `close` alone leaves a stream open while data arrives, and an old process would never end.
+    pcall(socket.settimeout, socket, 0.001)
+    socket:close()
+    return result
+end
+
+-- Sends a request to a gateway, and returns why it has failed, if it has.
+local function request(socket, gateway, path)
     socket:settimeout(SILENCE_S)
     if not socket:connect("127.0.0.1", RELAY_PORT) then
         return "the relay does not respond"
@@ -226,16 +247,100 @@ local function read_stream(socket, gateway, path)
     if not (status and status:match("^HTTP/%S+ 200")) then
         return status or "no response"
     end
+end
+
+-- Returns the payload and the number of the next packet of MySQL's protocol, or nothing.
+local function read_packet(socket)
+    local header = socket:receive(4)
+    if header and #header == 4 then
+        local length, number = string.unpack("<I3B", header)
+        return length < 4096 and socket:receive(length) or nil, number
+    end
+end
+
+-- Returns why a server does not greet this host, if it does not.
+-- The login is then completed, and denied: MySQL blocks a host after `max_connect_errors` unfinished ones.
+local function why_no_greeting(socket, address)
+    socket:settimeout(LOGIN_S)
+    if not socket:connect(address) then
+        return "no connection to " .. address
+    end
+    local greeting = read_packet(socket)
+    if not greeting then
+        return "no greeting from " .. address
+    elseif greeting:byte(1) == 0xff then
+        return "error " .. string.unpack("<I2", greeting, 2) .. ", " .. greeting:sub(4)
+    end
+    -- The capabilities are LONG_PASSWORD, PROTOCOL_41, SECURE_CONNECTION and PLUGIN_AUTH. The password is empty.
+    local login = string.pack("<I4I4Bc23zBz", 0x88201, 4096, 33, "", "primacy_router_check", 0, "mysql_native_password")
+    socket:send(string.pack("<I3B", #login, 1) .. login)
+    local response, number = read_packet(socket)
+    if response and response:byte(1) == 0xfe then -- The server asks for another plugin.
+        socket:send(string.pack("<I3B", 0, number + 1))
+        read_packet(socket)
+    end
+end
+
+-- Returns why `enable_only` could not route writes to a server, if it could not.
+local function why_unreachable(backend, endpoint, address)
+    local server = backend.enabled[endpoint] or backend.servers[endpoint]
+    if not server and (address == "" or #backend.spares == 0) then
+        return "it has no address or no spare server for it"
+    end
+    address = address == "" and server:get_addr() or address .. endpoint:match(":%d+$")
+    -- All gateways ask at the same time, and share one login.
+    local login = logins[address]
+    if not login or (login.ended and now() > login.ended + SHARED_S) then
+        login = {}
+        logins[address] = login
+        login.problem = with_socket(why_no_greeting, address)
+        login.ended = now()
+    end
+    while not login.ended do
+        core.msleep(2)
+    end
+    return login.problem
+end
+
+local function encoded(text)
+    return (text:gsub("[^%w.:-]", function(character)
+        return string.format("%%%02X", character:byte())
+    end))
+end
+
+-- Answers a question of a gateway in a task of its own, so that routes are not delayed.
+local function answer(gateway, line)
+    local id, name, endpoint, address = line:match("^%? (%x+) (%S+) (%S+:%d+)=(%S*)$")
+    local cluster = clusters[name]
+    if cluster then
+        core.register_task(function()
+            local problem = why_unreachable(cluster.primary, endpoint, address) or ""
+            local primary = cluster.route and cluster.route.primary:match("^(.*)=") or ""
+            local query = "?answer=" .. id .. "&primary=" .. primary .. "&error=" .. encoded(problem)
+            with_socket(request, gateway, "/routes/" .. name .. query)
+        end)
+    end
+end
+
+-- Reads the stream of a gateway until it ends, and returns why it did.
+local function read_stream(socket, gateway, path)
+    local problem = request(socket, gateway, path)
+    if problem then
+        return problem
+    end
     while not is_finished() do
         local line = socket:receive("*l")
         if not line then
             return "the stream has ended"
         end
         -- Without its last character, the line was cut short.
-        local cluster, report = parse(line:match("^(.*) ;$") or "")
+        line = line:match("^(.*) ;$") or ""
+        local cluster, report = parse(line)
         if cluster then
             cluster.reports[gateway] = report
             decide(cluster)
+        else
+            answer(gateway, line)
         end
         core.yield()
     end
@@ -244,11 +349,7 @@ end
 local function follow(gateway, path)
     local logged
     while not is_finished() do
-        local socket = core.tcp()
-        local _, problem = pcall(read_stream, socket, gateway, path)
-        -- `close` alone leaves a stream open while data arrives, and an old process would never end.
-        pcall(socket.settimeout, socket, 0.001)
-        socket:close()
+        local problem = with_socket(read_stream, gateway, path)
         if problem and problem ~= logged then
             core.Warning("primacy: gateway " .. gateway .. ": " .. problem)
         end
@@ -325,21 +426,31 @@ core.register_init(function()
     core.register_task(save_changes)
 end)
 
+-- Makes HAProxy call an action again soon.
+--
+-- An action must not use `core.msleep`. HAProxy 2.6 reads the clock again when Lua yields, and then drops a timer that
+-- has expired meanwhile. On a busy host, the connection would wait for the whole `inspect-delay`.
+local function hold()
+    local time = now()
+    last_check = math.min(math.max(last_check + 1 / CHECKS_PER_S, time + HOLD_MS / 1000), time + 0.5)
+    act.wake_time(math.ceil((last_check - time) * 1000))
+    return act.YIELD
+end
+
 -- Holds a connection until the first route is in force, so that a start or a reload refuses none.
 core.register_action("primacy_await_route", { "tcp-req" }, function(_, name)
-    while starting and not clusters[name].primary.list do
-        core.msleep(10)
+    if starting and not clusters[name].primary.list then
+        return hold()
     end
+    return act.CONTINUE
 end, 1)
 
--- Holds a connection for writes also during a drain. The drain ends with its report, even if no gateway responds.
+-- Holds a connection for writes also during a drain. The drain ends at its deadline, even if no gateway responds.
 core.register_action("primacy_await_primary", { "tcp-req" }, function(_, name)
     local cluster = clusters[name]
-    local function is_draining()
-        return cluster.route and cluster.route.standing == "draining" and now() < cluster.route.expires
-    end
-    while (starting and not cluster.primary.list) or is_draining() do
+    if (starting and not cluster.primary.list) or (cluster.route and now() < cluster.route.drain_end) then
         cluster.held_at = now()
-        core.msleep(HOLD_MS)
+        return hold()
     end
+    return act.CONTINUE
 end, 1)

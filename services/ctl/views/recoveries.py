@@ -178,6 +178,8 @@ def _result_sentence(recovery: pb.Recovery) -> Line:
     match recovery.state:
         case pb.Recovery.STATE_SUCCEEDED:
             return line(good(f"The {name} succeeded"), f": {result}.")
+        case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES if _has_lost_router(recovery):
+            return line(bad(f"The {name} has ended, but a router does not follow"), f": {result}.")
         case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
             return line(warn(f"The {name} succeeded, but not on all servers"), f": {result}.")
         case pb.Recovery.STATE_OTHER_PROMOTED:
@@ -188,6 +190,10 @@ def _result_sentence(recovery: pb.Recovery) -> Line:
             return line(bad(f"The {name} of {failed} failed."))
         case _:
             return line(warn(f"The {name} of {failed} has not ended."))
+
+
+def _has_lost_router(recovery: pb.Recovery) -> bool:
+    return any(step.kind == pb.STEP_KIND_ROUTE and step.state == step.STATE_FAILED for step in recovery.steps)
 
 
 def _trace(recovery: pb.Recovery, trace_url: str) -> Line:

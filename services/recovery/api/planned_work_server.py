@@ -106,7 +106,8 @@ def _terms(
     downtime: timedelta = DEFAULT_DOWNTIME,
 ) -> DrainTerms:
     given = fields_from_request(request)
-    return DrainTerms(_owner(given), given["reason"].strip() or default_reason, downtime, given.get("successor"))
+    force = not isinstance(request, pb.RetireServerRequest) and request.force
+    return DrainTerms(_owner(given), given["reason"].strip() or default_reason, downtime, given.get("successor"), force)
 
 
 def _owner(given: dict[str, Any]) -> str:

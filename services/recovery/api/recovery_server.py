@@ -22,6 +22,7 @@ from primacy.recovery.v1 import recovery_pb2_grpc as pb_grpc
 from primacy.recovery.v1 import topology_pb2 as topology_pb
 from primacy.recovery.v1 import topology_pb2_grpc as topology_pb_grpc
 
+from services.recovery.clients.routers import RouterChecks
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.requests import Requests
 from services.recovery.core.cluster.attempts import Attempt
@@ -50,7 +51,7 @@ from services.shared.runtime.paging import MAX_PAGE_SIZE, Place, page_of
 from services.shared.runtime.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.trace_context import trace_metadata
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request
+from services.shared.topology.requests import key_from_request, words_from_request
 
 SERVICE_NAME: Final = "primacy.recovery.v1.RecoveryService"
 NOTIFICATION_SERVICE_NAME: Final = "primacy.recovery.v1.NotificationService"
@@ -74,6 +75,7 @@ ERRORS: Final[ErrorTable] = {
     EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),
     ExportUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "EXPORT_UNKNOWN"),
+    errors.RouterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "ROUTER_UNKNOWN"),
     errors.RecoveryUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN"),
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),
@@ -111,9 +113,18 @@ class NotificationServicer(notification_pb_grpc.NotificationServiceServicer):
 class HealthServicer(health_pb2_grpc.HealthServiceServicer):
     """Serves the verdict of this node; no call is forwarded to the leader."""
 
-    def __init__(self, monitor: HealthMonitor, cluster_of: Callable[[str], str]) -> None:
+    def __init__(
+        self, monitor: HealthMonitor, cluster_of: Callable[[str], str], forget_router: Callable[[str], Awaitable[None]]
+    ) -> None:
         self._monitor = monitor
         self._cluster_of = cluster_of
+        self._forget_router = forget_router
+
+    async def ForgetRouter(
+        self, request: health_pb2.ForgetRouterRequest, context: Any
+    ) -> health_pb2.ForgetRouterResponse:
+        await self._forget_router(words_from_request(request.name, "name"))
+        return health_pb2.ForgetRouterResponse()
 
     async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
         await self._monitor.refresh()
@@ -153,8 +164,19 @@ def _in_basic_view(change: health_pb2.WatchHealthResponse) -> health_pb2.WatchHe
 class NodeReportServicer(node_report_pb2_grpc.NodeReportServiceServicer):
     """Serves the evidence of this node to the other nodes."""
 
-    def __init__(self, report: Callable[[], node_report_pb2.NodeReport]) -> None:
+    def __init__(self, report: Callable[[], node_report_pb2.NodeReport], routers: RouterChecks) -> None:
         self._report = report
+        self._routers = routers
+
+    async def CheckRouters(
+        self, request: node_report_pb2.CheckRoutersRequest, context: Any
+    ) -> node_report_pb2.CheckRoutersResponse:
+        return await self._routers.check_here(request)
+
+    async def DropRouter(
+        self, request: node_report_pb2.DropRouterRequest, context: Any
+    ) -> node_report_pb2.DropRouterResponse:
+        return node_report_pb2.DropRouterResponse(was_known=await self._routers.drop_here(request.name))
 
     async def GetNodeReport(
         self, request: node_report_pb2.GetNodeReportRequest, context: Any
@@ -231,11 +253,13 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         given = convert_requests.fields_from_request(request, "cluster")
         cluster, terms = request.cluster, convert_requests.terms_from_request(request)
         expected = convert_requests.precondition_from_request(request)
+        force = isinstance(request, pb.StartSwitchoverRequest) and request.force
         if request.validate_only:
-            return {"plan": convert.plan_to_proto(await self._app.requests.plan_on(cluster, kind, terms, expected))}
+            planned = await self._app.requests.plan_on(cluster, kind, terms, expected, force=force)
+            return {"plan": convert.plan_to_proto(planned)}
         with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
             recovery, plan = await self._app.requests.start_on(
-                cluster, kind, terms, given["request_id"], given["owner"], expected
+                cluster, kind, terms, given["request_id"], given["owner"], expected, force=force
             )
         return {
             "recovery": convert.recovery_to_proto(recovery),

@@ -7,20 +7,23 @@ import http.client
 import shutil
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final, NoReturn, Protocol, TypeVar
+from urllib.parse import quote
 
 import grpc
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
+from google.protobuf import json_format
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import node_report_pb2, node_report_pb2_grpc
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.clients.consensus_client import LEASE
 from services.recovery.clients.feeds import Feeds
@@ -36,6 +39,10 @@ from services.shared.runtime.system import in_thread
 T = TypeVar("T")
 
 _CALL_S: Final = 3.0
+_ANSWER_S: Final = 0.8
+"""What the gateway gets beyond its wait for routers; less than the leader gives this node."""
+_ROUTERS: Final = "/routers"
+_HTTP_ERRORS: Final = (OSError, ValueError, http.client.HTTPException)
 _GROUP_INTERVAL_S: Final = 1.0
 _NODE_INTERVAL_S: Final = 3.0
 _CONNECTION_S: Final = 30.0
@@ -58,6 +65,29 @@ class Logins(Protocol):
         """Check logins until cancelled."""
 
 
+class Gateway(Protocol):
+    """The gateway of this node. None: it does not respond, or is not healthy."""
+
+    async def routers(self) -> Sequence[RouterReport] | None:
+        """Return what it knows about HAProxies."""
+
+    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
+        """Return what the HAProxies of a cluster answer now."""
+
+    async def forget(self, name: str) -> bool:
+        """Make it forget an HAProxy that does not follow it; return whether it did."""
+
+
+class Publisher(Protocol):
+    """Writes primaries to routers: ProxySQL servers, or key-value stores."""
+
+    def reports(self) -> Sequence[RouterReport]:
+        """Return the result of its last round."""
+
+    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport]:
+        """Update the routers of a cluster now, and return the result."""
+
+
 class GroupWatch:
     """Polls the services of this node, and recovery on the other nodes."""
 
@@ -67,20 +97,22 @@ class GroupWatch:
         node: RecoveryNode,
         feeds: Feeds,
         logins: Logins,
-        router_errors: Callable[[], Sequence[str]],
+        publishers: Sequence[Publisher],
         monitor_removals: Mapping[str, str],
         open_channel: OpenChannel,
-        gateway_routers: Callable[[], Awaitable[Mapping[str, str] | None]],
+        gateway: Gateway,
     ) -> None:
         self._settings = settings
         self._node = node
         self._feeds = feeds
         self._logins = logins
-        self._router_errors = router_errors
+        self._publishers = publishers
         self._monitor_removals = monitor_removals
         self._open_channel = open_channel
-        self._gateway_routers = gateway_routers
-        self._routers: Mapping[str, str] = {}
+        self._gateway = gateway
+        self._routers: Sequence[RouterReport] = ()
+        self._last_haproxies: list[str] = []
+        """Those that the gateway of this node knew when it last responded."""
         self._version = version("primacy")
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._status: consensus_pb2.GetStatusResponse | None = None
@@ -107,9 +139,38 @@ class GroupWatch:
         members = self._status.members if self._status is not None else ()
         return sorted(filter(None, (member.recovery_endpoint for member in members)))
 
+    @property
+    def haproxies(self) -> list[str]:
+        """The names of the HAProxies that any node knows."""
+        names = (router.name for router in self.view().routers if router.kind == RouterReport.KIND_HAPROXY)
+        return sorted({*names, *self._last_haproxies})
+
+    @property
+    def knows_routers(self) -> bool:
+        """Whether any node knows a router."""
+        of_peers = (report.routers for report in self._reports.values() if report)
+        return any((self._last_haproxies, *of_peers, *(publisher.reports() for publisher in self._publishers)))
+
+    def responding_peers(self) -> list[node_report_pb2_grpc.NodeReportServiceAsyncStub]:
+        return [
+            node_report_pb2_grpc.NodeReportServiceStub(self._channel(member.recovery_endpoint))
+            for member in self._members
+            if self._reports.get(member.name) is not None
+        ]
+
+    def drop_router(self, name: str) -> None:
+        """Stop reporting an HAProxy that the gateway has just forgotten."""
+        self._take_routers([router for router in self._routers if router.name != name])
+
+    def _take_routers(self, routers: Sequence[RouterReport] | None) -> None:
+        self._routers = routers or ()
+        if routers is not None:
+            self._last_haproxies = [router.name for router in routers if not router.cluster_id]
+
     def report(self) -> node_report_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
         remedy = "check its address and account in the settings of recovery"
+        published = [router for publisher in self._publishers for router in publisher.reports()]
         # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.
         holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
         return node_report_pb2.NodeReport(
@@ -123,15 +184,16 @@ class GroupWatch:
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,
             login_problems=self._logins.problems,
-            routers=self._routers,
+            routers=[*self._routers, *published],
             problems=[
                 *(group.service_down(node.name, service) for service in self._feeds.services_down),
                 *filter(None, [blindness]),
                 *group.member_problems(node.name, status),
                 *self._problems,
                 *(
-                    group.not_ready("router-not-updated", f"{node.name} cannot update {error}", remedy)
-                    for error in self._router_errors()
+                    group.not_ready("router-not-updated", f"{node.name} cannot update {router.error}", remedy)
+                    for router in published
+                    if router.error and not router.cluster_id
                 ),
                 *(group.router_chooses_writers(proxy, sql) for proxy, sql in self._monitor_removals.items() if sql),
             ],
@@ -145,7 +207,7 @@ class GroupWatch:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(_repeat(self._read_status, _GROUP_INTERVAL_S))
-                tasks.create_task(_repeat(self._read_reports, _GROUP_INTERVAL_S))
+                tasks.create_task(_repeat(self.read_reports, _GROUP_INTERVAL_S))
                 tasks.create_task(_repeat(self._check_node, _NODE_INTERVAL_S))
         finally:
             self._status, self._reports = None, {}
@@ -164,7 +226,7 @@ class GroupWatch:
         if status is not None:
             self._members = [member for member in status.members if member.member_id != status.member.member_id]
 
-    async def _read_reports(self) -> None:
+    async def read_reports(self) -> None:
         await asyncio.gather(*map(self._read_report, self._members))
 
     async def _read_report(self, member: consensus_pb2.Member) -> None:
@@ -181,10 +243,10 @@ class GroupWatch:
         probes, findings, routers, problems = await asyncio.gather(
             _or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
             _or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
-            self._gateway_routers(),
+            self._gateway.routers(),
             in_thread(self._file_problems),
         )
-        self._routers = routers or {}
+        self._take_routers(routers)
         if routers is None:
             problems.append(group.service_down(name, "gateway"))
         if probes is not None and probes.outdated_count:
@@ -215,52 +277,78 @@ async def _or_none(call: Awaitable[T]) -> T | None:
 
 
 class GatewayClient:
-    """Reads from the gateway of this node, one call at a time. A TLS handshake for each took 2 % of a core."""
+    """The `Gateway` of this node. Periodic reads share a connection: a TLS handshake for each took 2 % of a core."""
 
     def __init__(self, settings: RecoverySettings) -> None:
         self._settings = settings
         self._connection: http.client.HTTPConnection | None = None
         self._connected_s = 0.0
 
-    async def routers(self) -> Mapping[str, str] | None:
-        """Return the state of each router that the gateway knows; None if the gateway is not healthy."""
-        return await in_thread(self._routers) if self._settings.gateway_endpoint else {}
+    async def routers(self) -> Sequence[RouterReport] | None:
+        return await in_thread(self._routers) if self._settings.gateway_endpoint else ()
 
-    def _routers(self) -> Mapping[str, str] | None:
+    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
+        if not self._settings.gateway_endpoint:
+            return ()
+        timeout_s = request.wait.ToTimedelta().total_seconds() + _ANSWER_S
+        return _reports_in(await in_thread(self._once, "POST", _ROUTERS, json_format.MessageToJson(request), timeout_s))
+
+    async def forget(self, name: str) -> bool:
+        if not self._settings.gateway_endpoint:
+            return False
+        return await in_thread(self._once, "DELETE", f"{_ROUTERS}?name={quote(name)}", "", _CALL_S) is not None
+
+    def _routers(self) -> Sequence[RouterReport] | None:
         if monotonic_s() >= self._connected_s + _CONNECTION_S:
             self.close()
         may_be_closed = self._connection is not None
         if self._get("/health") is None and (not may_be_closed or self._get("/health") is None):
             return None
-        lines = (self._get("/routers") or "").splitlines()
-        return {name: state for name, _, state in (line.partition(" ") for line in lines)}
+        return _reports_in(self._get(_ROUTERS)) or ()
 
     def _get(self, path: str) -> str | None:
         """Return the body of a response; None unless its status is 200, and then the connection is closed."""
-        with suppress(OSError, ValueError, http.client.HTTPException):
-            connection = self._connection or self._connect()
-            connection.request("GET", path, headers={"Host": "localhost"})
-            with connection.getresponse() as response:
-                if response.status == http.HTTPStatus.OK:
-                    return response.read().decode()
+        with suppress(*_HTTP_ERRORS):
+            if self._connection is None:
+                self._connection, self._connected_s = self._connect(_CALL_S), monotonic_s()
+            return _request(self._connection, "GET", path)
         self.close()
         return None
 
-    def _connect(self) -> http.client.HTTPConnection:
-        endpoint, self._connected_s = self._settings.gateway_endpoint, monotonic_s()
-        if self._settings.tls_enabled:
-            authorities, key, chain = self._settings.tls_files
-            context = ssl.create_default_context(cafile=authorities)
-            context.load_cert_chain(chain, key)
-            self._connection = http.client.HTTPSConnection(endpoint, timeout=_CALL_S, context=context)
-        else:
-            self._connection = http.client.HTTPConnection(endpoint, timeout=_CALL_S)
-        return self._connection
+    def _once(self, method: str, path: str, body: str, timeout_s: float) -> str | None:
+        """Like `_get`, on a connection of its own."""
+        with suppress(*_HTTP_ERRORS), closing(self._connect(timeout_s)) as connection:
+            return _request(connection, method, path, body)
+        return None
+
+    def _connect(self, timeout_s: float) -> http.client.HTTPConnection:
+        endpoint = self._settings.gateway_endpoint
+        if not self._settings.tls_enabled:
+            return http.client.HTTPConnection(endpoint, timeout=timeout_s)
+        authorities, key, chain = self._settings.tls_files
+        context = ssl.create_default_context(cafile=authorities)
+        context.load_cert_chain(chain, key)
+        return http.client.HTTPSConnection(endpoint, timeout=timeout_s, context=context)
 
     def close(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+
+
+def _request(connection: http.client.HTTPConnection, method: str, path: str, body: str | None = None) -> str:
+    connection.request(method, path, body, headers={"Host": "localhost"})
+    with connection.getresponse() as response:
+        if response.status != http.HTTPStatus.OK:
+            raise http.client.HTTPException(response.status)
+        return response.read().decode()
+
+
+def _reports_in(body: str | None) -> Sequence[RouterReport] | None:
+    response = node_report_pb2.CheckRoutersResponse()
+    with suppress(json_format.ParseError):
+        return None if body is None else json_format.Parse(body, response, ignore_unknown_fields=True).routers
+    return None
 
 
 def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:

@@ -75,7 +75,7 @@ class Drills:
         return (await self._work.update(record.cluster_id, change)).drill == old
 
     async def _switch_over(self, record: PublishedPrimary, drill: Drill) -> str:
-        """Return why the primary was not replaced; empty if it was."""
+        """Return why applications do not have a new primary; empty if they do."""
         terms = Terms(drill.successor, choose_successor=True, reason="drill")
         try:
             recovery, _ = await self._app.requests.start_on(
@@ -85,4 +85,4 @@ class Drills:
             return f"it was refused: {refusal}"
         async for _, state in self._app.archive.watch(recovery.recovery_id):
             recovery = state or recovery
-        return "" if recovery.state.promoted else f"it failed: {recovery.error[:1000]}"
+        return recovery.routing_error[:1000] if recovery.state.promoted else f"it failed: {recovery.error[:1000]}"

@@ -125,6 +125,7 @@ class PlannedWorkRequests:
                 new = [key for key in servers[place.record.cluster_id] if dry_run or place.drain_of(key) is None]
                 if dry_run or self._state.open_record(place.record.cluster_id) is None:
                     effects = drains.plan_drain(place, new, terms.successor)
+                    await self._require_writer(place, new, terms)
                     progress.effects += effects if dry_run else ()
         return progress if dry_run else await self._advance(jobs, wait, progress)
 
@@ -150,12 +151,22 @@ class PlannedWorkRequests:
         """Return the progress with the recorded roll. If it waits for nothing, its current server is ready."""
         job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
         self._node.policies.require(job.cluster_id)
-        if dry_run:
-            planned = roll.begin(await self._workplace(job), terms)
-            return Progress(list(planned.effects)), planned.work.roll
+        if dry_run or terms.begin:
+            place = await self._workplace(job)
+            planned = roll.begin(place, terms)
+            await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
+            if dry_run:
+                return Progress(list(planned.effects)), planned.work.roll
         progress = await self._advance([job], wait)
         state = self._record(job.cluster_id).planned_work.roll
         return progress, state if state is not None and state.client_id == terms.client_id else None
+
+    async def _require_writer(self, place: Workplace, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
+        """Refuse work before it begins, if the routers would refuse its switchover."""
+        if place.primary.key in leaving and not terms.force:
+            successor = terms.successor and place.server(terms.successor).key
+            if problem := await self._app.requests.why_no_writer(place.situation, successor):
+                raise WorkRefused(f"{place.primary.key} is the primary, and {problem}")
 
     async def cancel_roll(self, cluster: str) -> Progress:
         work = await self.update(cluster, lambda work: replace(work, roll=None))
@@ -235,14 +246,16 @@ class PlannedWorkRequests:
     async def hand_over(self, key: InstanceKey, request_id: str, owner: str) -> str:
         """Replace a primary that is about to stop; return the outcome, empty = there is none yet.
 
-        No operator has asked for the switchover, so whatever stops automatic work stops it, too.
+        No operator has asked for the switchover, so whatever stops automatic work stops it, too. Routers do
+        not: the failover after the shutdown would leave the same ones behind, and might lose transactions.
         """
         if (own := self._state.records.get(request_id)) is not None:
             if own.open:
                 return ""
             switchover = own.recovery
             if switchover.state.promoted:
-                return f"{switchover.successor} has replaced {key} as the primary"
+                but = switchover.routing_error and f", but {switchover.routing_error}"
+                return f"{switchover.successor} has replaced {key} as the primary{but}"
             return f"the switchover failed: {switchover.error}"
         server = self._node.situation(key).primary
         record = self._state.primaries.get(server.cluster_id)
@@ -253,7 +266,7 @@ class PlannedWorkRequests:
         terms, kind = Terms(choose_successor=True, reason="the server is being stopped"), RecoveryKind.SWITCHOVER
         try:
             await self._app.requests.start_on(
-                record.cluster_id, kind, terms, request_id, owner, Precondition(record.epoch)
+                record.cluster_id, kind, terms, request_id, owner, Precondition(record.epoch), force=True
             )
         except (PlanRefused, ObserveOnly) as refusal:
             return f"{key} stays the primary: {refusal}"
@@ -354,7 +367,9 @@ class PlannedWorkRequests:
             async with self._starting:
                 if sum(other.recovery.kind is kind for other in self._state.open_records()) >= _SWITCHOVERS_AT_ONCE:
                     raise RecoveryOpen(record.cluster_id, "of another cluster")
-                await requests.start_on(record.cluster_id, kind, terms, entry.recovery_id, entry.owner, epoch)
+                await requests.start_on(
+                    record.cluster_id, kind, terms, entry.recovery_id, entry.owner, epoch, force=move.force
+                )
         except PlanRefused as refusal:
             await self.update(record.cluster_id, lambda work: work.without_drained(entry.endpoint))
             raise WorkRefused(str(refusal)) from None

@@ -415,6 +415,7 @@ class Recoveries:
             automatic=policy.mode is Mode.ACT,
             description=finding.description if finding is not None else "",
             fence_required=policy.fence_required,
+            has_routers=self._node.side_effects.routers.exist(cluster_id),
         )
 
 

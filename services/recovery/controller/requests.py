@@ -13,10 +13,12 @@ adopted by the next leader if this one is lost, and subject to the same policies
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.current_readings import members_around, with_configuration
 from services.recovery.controller.new_recoveries import (
@@ -31,6 +33,7 @@ from services.recovery.core.cluster.directory import primary_to_replace, why_sup
 from services.recovery.core.cluster.standbys import successor_in
 from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.health.routers import ROUTER_FAILING
 from services.recovery.core.inventory import why_not_cloned
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -74,6 +77,10 @@ _RECONCILIATION_S: Final = 3.0
 _CONNECTING: Final = timedelta(seconds=1)
 """An IO thread may still be connecting for this long after its start."""
 _READ_AGAIN_S: Final = 0.1
+_CHECK: Final = timedelta(seconds=4)
+"""How long routers get to answer before a switchover. Two checks must fit into the timeout of a command."""
+_FORCED_CHECK: Final = timedelta(seconds=1.5)
+"""The same if the answer refuses nothing. The shutdown of a server waits 5 s for the start of its switchover."""
 
 
 class Requests:
@@ -119,19 +126,22 @@ class Requests:
         request_id: str,
         owner: str,
         expected: Precondition = UNCONDITIONAL,
+        *,
+        force: bool = False,
     ) -> tuple[Recovery, Plan | None]:
         """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
 
         Args:
             cluster: Id or exact alias.
             request_id: UUID; a repeated one returns the recovery it started first. Empty: one is made.
+            force: Start a switchover even if applications would have no writer afterwards.
         """
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known, None
         self._node.require_may_act()
         cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
         epoch = self._require_epoch(cluster, expected.epoch)
-        planned = await self.plan_on(cluster, kind, terms, expected)
+        planned = await self.plan_on(cluster, kind, terms, expected, force=force)
         if planned.refusal is not None or planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
@@ -140,12 +150,21 @@ class Requests:
             reason = f"the plan has changed: {planned.successor} would be promoted, not {expected.successor}"
             raise PlanRefused(str(planned.failed), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
         primary, of = self._primary_of(cluster)
-        terms = replace(terms, successor=planned.successor if terms.standby else self._target(primary, terms, expected))
+        # The routers were asked about this replica, so the switchover must not choose again.
+        is_checked = kind is RecoveryKind.SWITCHOVER and self._node.side_effects.routers.exist(primary.cluster_id)
+        successor = planned.successor if terms.standby or is_checked else self._target(primary, terms, expected)
+        terms = replace(terms, successor=successor)
         recovery = requested_recovery(self._node, of, primary, kind, terms, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch), planned
 
     async def plan_on(
-        self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
+        self,
+        cluster: str,
+        kind: RecoveryKind,
+        terms: Terms,
+        expected: Precondition = UNCONDITIONAL,
+        *,
+        force: bool = False,
     ) -> Plan:
         """Return the plan that `start_on` would use; changes nothing."""
         cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
@@ -162,7 +181,48 @@ class Requests:
         if terms.standby:
             situation = replace(situation, target=successor_in(situation, terms.standby))
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
-        return replace(self._dry_run(situation, terms), warning=unbound_warning(primary.key, clients))
+        planned = self._dry_run(situation, terms)
+        if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
+            planned = await self._with_writer(situation, terms, planned, force=force)
+        warnings = (planned.warning, unbound_warning(primary.key, clients))
+        return replace(planned, warning="; ".join(filter(None, warnings)))
+
+    async def _with_writer(self, situation: Situation, terms: Terms, planned: Plan, *, force: bool) -> Plan:
+        """Return a switchover after which applications have a writer, or a refusal.
+
+        Every planned promotion passes this check. If the request names no replica, the best one that the routers
+        reach is promoted.
+        """
+        assert planned.successor is not None
+        within = _FORCED_CHECK if force else _CHECK
+        problems = await self._obstacles(situation, terms, planned.successor, within)
+        if not problems:
+            return planned
+        if situation.target is None and all(problem.instance == str(planned.successor) for problem in problems):
+            others = (candidate.instance for candidate in planned.candidates if candidate.instance != planned.successor)
+            plans = (self._dry_run(replace(situation, target=key), terms) for key in others)
+            possible = {other.successor: other for other in plans if other.refusal is None and other.successor}
+            answers = await asyncio.gather(*(self._obstacles(situation, terms, key, within) for key in possible))
+            for other, obstacles in zip(possible.values(), answers, strict=True):
+                if not obstacles:
+                    return replace(other, warning=f"{planned.successor} is passed over: {problems[0].evidence}")
+        if force:
+            return replace(planned, warning=f"applications may be unable to write afterwards: {_evidence(problems)}")
+        return refused(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
+
+    async def why_no_writer(self, situation: Situation, successor: InstanceKey | None) -> str:
+        """Return why the routers would refuse a later switchover to a replica, or to any (None); empty if not."""
+        problems = await self._obstacles(situation, Terms(), successor or situation.failed, _CHECK)
+        # The primary only stands in for its successor, and may be the server that a router cannot reach.
+        problems = [problem for problem in problems if successor or problem.reason != ROUTER_FAILING]
+        return _without_writer(problems) if problems else ""
+
+    async def _obstacles(
+        self, situation: Situation, terms: Terms, successor: InstanceKey, within: timedelta
+    ) -> list[Condition]:
+        cluster_id, primary = situation.cluster_id, situation.failed
+        hooks = self._recoveries.side_effects(cluster_id, primary, terms).hooks
+        return await self._node.side_effects.routers.obstacles(cluster_id, primary, successor, hooks, within)
 
     def _target(self, primary: Instance, terms: Terms, expected: Precondition) -> InstanceKey | None:
         """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
@@ -466,6 +526,15 @@ class Requests:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
         for key in sorted({step.instance for step in plan.steps if step.instance}):
             self._policies.require(plan.cluster_id, key)
+
+
+def _evidence(problems: Sequence[Condition]) -> str:
+    return problems[0].evidence + (f" (and {len(problems) - 1} more)" if len(problems) > 1 else "")
+
+
+def _without_writer(problems: Sequence[Condition]) -> str:
+    remedy = f"{problems[0].remedy}; --force switches over anyway"
+    return f"applications would be unable to write after a switchover: {_evidence(problems)}; {remedy}"
 
 
 def _affected(snapshot: TopologySnapshot, failed: Instance) -> tuple[Instance, ...]:

@@ -76,7 +76,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill",
         _A: "AddServer",
     },
-    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth"},
+    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth", _O: "ForgetRouter"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
@@ -105,7 +105,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
 }
 _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
-    "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport"},
+    "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport", _N: "CheckRouters DropRouter"},
     "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect HandOver"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {

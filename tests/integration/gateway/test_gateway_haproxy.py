@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import signal
 import tempfile
 import time
 from collections.abc import AsyncIterator
@@ -11,14 +13,19 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
+
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab.haproxy import HaProxy
+from tests.support.lab.haproxy import OLDEST, SOURCE, Crowd, HaProxy
+from tests.support.lab.packages import PackageSource
 from tests.support.lab.ports import ports_in_a_row
 from tests.support.scripted_routes import CLUSTER, HOST, RoutingNode
 
 _FAILURE_TIMEOUT_S = 4
+_CROWD = 400
+"""Two sockets each, within the usual limit of 1,024 files."""
 
 
 @asynccontextmanager
@@ -30,7 +37,7 @@ async def _server(port: int) -> AsyncIterator[None]:
             while await reader.readline():
                 writer.write(f"{port}\n".encode())
 
-    async with await asyncio.start_server(answer, HOST, port):
+    async with await asyncio.start_server(answer, HOST, port, backlog=_CROWD):
         yield
 
 
@@ -87,7 +94,7 @@ class _Site:
 
 
 @asynccontextmanager
-async def _site(host: str = HOST) -> AsyncIterator[_Site]:
+async def _site(host: str = HOST, source: PackageSource = SOURCE) -> AsyncIterator[_Site]:
     entry = ports_in_a_row(6)
     servers = tuple(range(entry + 3, entry + 6))
     nodes = [RoutingNode(servers[:2], _FAILURE_TIMEOUT_S, host) for _ in range(2)]
@@ -101,7 +108,7 @@ async def _site(host: str = HOST) -> AsyncIterator[_Site]:
         gateways = Gateways(tuple(f"{HOST}:{port}" for port in ports), entry + 2)
         cluster = RoutedCluster(CLUSTER, tuple((host, port) for port in servers[:2]))
         text = configuration(gateways, [cluster], f"{HOST}:{entry}", "10s", directory / "routes")
-        proxy = await stack.enter_async_context(HaProxy(text, directory))
+        proxy = await stack.enter_async_context(HaProxy(text, directory, source))
         stack.callback(lambda: print(proxy.log))
         writer, reader = _Application(entry), _Application(entry + 1)
         stack.push_async_callback(writer.close)
@@ -123,27 +130,63 @@ async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_anoth
         await site.writer.moves_to(new)
 
 
+async def _held_connection(site: _Site) -> asyncio.Task[int | None]:
+    """Return a new connection of the writer, once HAProxy holds one."""
+
+    async def attempt() -> asyncio.Task[int | None] | None:
+        await site.writer.close()
+        reaching = asyncio.create_task(site.writer.reaches())
+        return None if (await asyncio.wait([reaching], timeout=0.5))[0] else reaching
+
+    held = await eventually(attempt, within=20)
+    assert held is not None
+    return held
+
+
 async def test_new_connections_wait_during_a_drain_until_a_new_primary_or_the_deadline() -> None:
     async with _site() as site:
         old, new, _ = site.servers
 
-        async def held_connection() -> asyncio.Task[int | None] | None:
-            await site.writer.close()
-            attempt = asyncio.create_task(site.writer.reaches())
-            return None if (await asyncio.wait([attempt], timeout=0.5))[0] else attempt
-
         for node in site.nodes:
             node.drain(5, timedelta(seconds=4))
-        attempt = await eventually(held_connection, within=20)
-        assert attempt is not None
+        attempt = await _held_connection(site)
         assert await attempt == old
 
         for node in site.nodes:
             node.drain(6, timedelta(seconds=10))
-        attempt = await eventually(held_connection, within=20)
-        assert attempt is not None
+        attempt = await _held_connection(site)
         site.nodes[0].publish(new, 2)
         assert await attempt == new
+
+
+@pytest.mark.parametrize("source", [OLDEST, SOURCE], ids=lambda source: source.server)
+async def test_every_held_connection_is_released_although_haproxy_is_often_not_scheduled(source: PackageSource) -> None:
+    async with _site(source=source) as site:
+        for node in site.nodes:
+            node.drain(5, timedelta(seconds=15))
+        attempt = await _held_connection(site)
+        crowd = await asyncio.to_thread(Crowd, site.relay_port - 2, _CROWD, b"?\n")
+        for _ in range(100):
+            site.proxy.process.signal(signal.SIGSTOP)
+            await asyncio.sleep(0.008)  # A time slice of another process.
+            site.proxy.process.signal(signal.SIGCONT)
+            await asyncio.sleep(0.005)
+        site.nodes[0].publish(site.servers[1], 2)
+
+        assert len(await asyncio.to_thread(crowd.waits_ms, 10)) == _CROWD
+        assert await attempt == site.servers[1]
+
+
+async def test_connections_stay_held_when_the_gateways_fall_silent_during_a_drain() -> None:
+    async with _site() as site:
+        for node in site.nodes:
+            node.drain(5, timedelta(seconds=10))
+        attempt = await _held_connection(site)
+        for running in site.running:
+            await running.aclose()
+
+        assert not (await asyncio.wait([attempt], timeout=_FAILURE_TIMEOUT_S * 0.75))[0]
+        assert await attempt == site.servers[0]
 
 
 async def test_readers_leave_a_replica_whose_data_has_become_too_old_for_the_primary() -> None:
@@ -253,4 +296,5 @@ async def test_token_is_read_from_its_file_and_a_refused_router_is_known() -> No
         text = configuration(gateways, [cluster], f"{HOST}:{entry}", "10s", directory / "routes")
         proxy = await stack.enter_async_context(HaProxy(text, directory))
         await eventually(lambda: " 401 " in proxy.log, within=20, retry_on=OSError, message=lambda: proxy.log)
-        assert f"@{HOST} ".encode() in (await fetch(port, "/routers")).body
+        router, *_ = json.loads((await fetch(port, "/routers")).body)["routers"]
+        assert (router["name"].partition("@")[2], router["state"]) == (HOST, "STATE_REFUSED")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-from primacy.recovery.v1.node_report_pb2 import GetNodeReportRequest
+from primacy.recovery.v1.node_report_pb2 import GetNodeReportRequest, RouterReport
 from primacy.recovery.v1.node_report_pb2_grpc import NodeReportServiceStub
 
 from benchmarks.planned import installed, measure, switch_over
@@ -21,10 +21,11 @@ async def test_primacys_client_does_not_notice_a_switchover(flavor: Flavor) -> N
         metrics = await measure(installation, switch_over)
         reports = NodeReportServiceStub(installation.suite.node(1).channel(Service.RECOVERY))
 
-        async def routers() -> list[str]:
-            return list((await reports.GetNodeReport(GetNodeReportRequest(), timeout=10)).report.routers.values())
+        async def routers() -> list[int]:
+            report = (await reports.GetNodeReport(GetNodeReportRequest(), timeout=10)).report
+            return [router.state for router in report.routers]
 
-        assert await eventually(routers, within=60) == ["following"]
+        assert await eventually(routers, within=60) == [RouterReport.STATE_FOLLOWING]
 
     assert metrics["python"]["application_errors"] == 0
     assert [client["lost_acknowledged_writes"] for client in metrics.values()] == [0, 0]

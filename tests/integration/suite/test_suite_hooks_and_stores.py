@@ -112,7 +112,9 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
             successor = await assert_failed_over(suite, fleet, fleet.primary)
             recovery = await closed_recovery(suite, fleet.primary)
 
-            assert recovery.state == pb.Recovery.STATE_SUCCEEDED
+            assert recovery.state == pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES
+            assert not recovery.lost_replicas
+            assert f"primacy cannot update {DOWN}" in recovery.error
             steps = steps_of(recovery)
             done, failed = pb.Step.STATE_DONE, pb.Step.STATE_FAILED
             assert {subject: step.state for subject, step in steps.items()} == {
@@ -187,7 +189,7 @@ async def hook_keeps_a_switchover_from_beginning(suite: Suite, primary: LabInsta
     leader = await suite.leader()
 
     async def switch_over() -> pb.Recovery:
-        request = pb.StartSwitchoverRequest(cluster=entry.cluster_id, owner="me")
+        request = pb.StartSwitchoverRequest(cluster=entry.cluster_id, owner="me", force=True)  # Two stores are down.
         started = (await leader.recovery.StartSwitchover(request, timeout=20)).recovery.recovery_id
         return await eventually(lambda: closed(leader, started), within=30, message=suite.logs)
 
@@ -201,7 +203,7 @@ async def hook_keeps_a_switchover_from_beginning(suite: Suite, primary: LabInsta
     assert await is_writable(primary)
 
     allowed.open("x").close()
-    assert (await switch_over()).state == pb.Recovery.STATE_SUCCEEDED
+    assert (await switch_over()).state == pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES
     assert not await is_writable(primary)
 
 

@@ -77,6 +77,11 @@ class HaProxy:
             process.wait(_STOP_S)
 
     @property
+    def process(self) -> ServerProcess:
+        """The newest process."""
+        return self._processes[-1]
+
+    @property
     def log(self) -> str:
         """What it wrote."""
         return (self._run.path / "output.log").read_text(encoding="utf-8", errors="replace")
@@ -98,8 +103,11 @@ class HaProxy:
 class Crowd:
     """Many connections that are opened at once, and each wait for the first byte of a server."""
 
-    def __init__(self, port: int, count: int) -> None:
+    def __init__(self, port: int, count: int, request: bytes = b"") -> None:
+        """Connect to a port on loopback, and send `request` on each connection."""
         self._connections = [(time.monotonic(), socket.create_connection(("127.0.0.1", port))) for _ in range(count)]
+        for _, connection in self._connections if request else ():
+            connection.sendall(request)
 
     def waits_ms(self, within_s: float) -> list[float]:
         """Block until all are answered, and close them; return the wait of each that received a byte in time."""

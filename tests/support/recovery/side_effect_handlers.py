@@ -7,11 +7,14 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import Condition
+
 from services.recovery.core.commands import Command, HookCommand, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import NO_HOOKS, Hook, HookCall, HookOutcome, HookPoint, Hooks, OnFailure, RunProgram
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.ports import SideEffectHandlers
+from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 
 
@@ -72,7 +75,17 @@ async def _call_no_hook(call: HookCall) -> HookOutcome:
     return HookOutcome(False, f"this node cannot call {call.hook.subject}")
 
 
-NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(NO_HOOKS, (), {}, _call_no_hook)
+class _NoRouters:
+    def exist(self, cluster_id: str) -> bool:
+        return False
+
+    async def obstacles(
+        self, cluster_id: str, primary: InstanceKey, successor: InstanceKey, hooks: Hooks, within: timedelta
+    ) -> list[Condition]:
+        return []
+
+
+NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(NO_HOOKS, (), {}, _call_no_hook, _NoRouters())
 
 
 def hook(

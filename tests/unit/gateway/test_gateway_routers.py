@@ -1,46 +1,156 @@
-"""A router that is refused, or follows no gateway, makes the group not ready for a failover."""
+"""What gateways report about their routers, and what follows for readiness and for a planned promotion."""
 
 from __future__ import annotations
 
-from primacy.recovery.v1.node_report_pb2 import NodeReport
+import asyncio
+from collections.abc import Iterable
+from dataclasses import replace
 
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1.node_report_pb2 import RouterReport
+
+from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
-from services.gateway.routers import Routers
-from services.recovery.core.health.group import router_problems
+from services.gateway.routers import Router, Routers
+from services.recovery.core.health.routers import doubtful_routes, misrouted, obstacles, uninformed_routers
+from services.shared.topology.key import InstanceKey
+from tests.support.eventually import eventually
 
 STREAM = Request("GET", "/routes/shop", "/routes/shop", headers={"primacy-router": "web1"})
-CLIENT = "10.0.0.7:40000"
+CLIENT, NAME, SHOP = "10.0.0.7:40000", "web1@10.0.0.7", ["shop"]
+DB1, DB2 = "db1:3306", "db2:3306"
+
+
+class Group:
+    """Two gateways with one directory and one clock."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.next_change = asyncio.Event()
+        self.primary = PublishedPrimary("c1", "shop", DB1, 1, frozenset())
+        self.first, self.second = Routers(self, lambda: self.now_s), Routers(self, lambda: self.now_s)
+
+    def primary_of(self, cluster: str) -> PublishedPrimary | None:
+        return self.primary if cluster in (self.primary.cluster_id, self.primary.alias) else None
+
+    def notify_change(self) -> None:
+        pass
+
+    def promote(self, endpoint: str) -> None:
+        self.primary = replace(self.primary, endpoint=endpoint, epoch=self.primary.epoch + 1)
+
+    def warnings(self) -> list[str]:
+        return reasons(uninformed_routers([*self.first.reports(), *self.second.reports()]))
+
+    def outages(self) -> list[str]:
+        reports = doubtful_routes([*self.first.reports(), *self.second.reports()]).get("c1", ())
+        return reasons(misrouted(reports, InstanceKey.parse(self.primary.endpoint)))
+
+    async def ask(self, server: str, router: Router | None = None, primary: str = "", error: str = "") -> list[str]:
+        """Return the obstacles that the first gateway finds; only a router that is given answers."""
+        check = asyncio.create_task(self.first.check("c1", self.primary.epoch, server, 30 if router else 0.01))
+        if router is not None:
+            (question,) = await eventually(lambda: self.first.questions_for(router, SHOP), within=10)
+            self.first.note_answer(question.id, primary, error)
+        return reasons(obstacles(await check, InstanceKey.parse(server), is_promoted=False))
+
+
+def reasons(problems: Iterable[Condition]) -> list[str]:
+    return [problem.reason for problem in problems]
 
 
 def test_router_is_reported_from_the_end_of_its_last_stream_until_it_is_forgotten() -> None:
-    now_s = 0.0
-    first, second = Routers(lambda: now_s), Routers(lambda: now_s)
-
-    def reasons() -> list[str]:
-        reports = [NodeReport(routers=gateway.states()) for gateway in (first, second)]
-        return [condition.reason for condition in router_problems(reports)]
-
-    with first.following(STREAM, CLIENT):
-        with second.following(STREAM, CLIENT):
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP):
+        with group.second.following(STREAM, CLIENT, SHOP):
             pass
-        now_s += 60
-        assert reasons() == []
-    now_s += 5
-    assert reasons() == []
-    now_s += 10
-    assert reasons() == ["router-silent"]
-    second.note_refusal(STREAM, CLIENT)
-    assert reasons() == ["router-refused"]
-    now_s += 3600
-    assert reasons() == []
+        group.now_s += 60
+        assert group.warnings() == []
+        assert not group.first.forget(NAME)
+    group.now_s += 5
+    assert group.warnings() == []
+    group.now_s += 10
+    assert group.warnings() == ["router-silent"]
+    group.second.note_refusal(STREAM, CLIENT, SHOP)
+    assert group.warnings() == ["router-refused"]
+    assert group.second.forget(NAME)
+    assert group.warnings() == ["router-silent"]
+    group.now_s += 24 * 3600
+    assert group.warnings() == []
 
 
 def test_router_with_an_id_stays_the_same_router_at_another_address() -> None:
-    now_s = 0.0
-    routers = Routers(lambda: now_s)
+    group = Group()
     stream = Request("GET", STREAM.path, STREAM.path, headers={**STREAM.headers, "primacy-router-id": "router-0.db"})
-    with routers.following(stream, CLIENT):
+    with group.first.following(stream, CLIENT, SHOP):
         pass
-    with routers.following(stream, "10.0.0.8:40000"):
-        now_s += 60
-        assert routers.states() == {"router-0.db": "following"}
+    with group.first.following(stream, "10.0.0.8:40000", SHOP):
+        group.now_s += 60
+        (report,) = group.first.reports()
+        assert (report.name, report.state) == ("router-0.db", RouterReport.STATE_FOLLOWING)
+
+
+def test_refused_router_is_an_outage_while_another_server_is_the_primary_also_if_a_gateway_restarts() -> None:
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP):
+        pass
+    group.first.note_refusal(STREAM, CLIENT, SHOP)
+    assert group.outages() == []
+    group.promote(DB2)
+    group.second.note_refusal(STREAM, CLIENT, SHOP)
+    assert group.outages() == ["router-refused"]
+    group.promote(DB1)
+    assert group.outages() == []
+
+
+def test_caller_that_was_never_accepted_counts_only_while_it_keeps_trying() -> None:
+    group = Group()
+    group.first.note_refusal(STREAM, CLIENT, SHOP)
+    assert group.warnings() == ["router-refused"]
+    group.now_s += 10
+    assert group.warnings() == []
+
+
+async def test_router_of_another_cluster_is_no_obstacle() -> None:
+    group = Group()
+    group.first.note_refusal(STREAM, CLIENT, ["billing"])
+    assert await group.ask(DB2) == []
+
+
+async def test_open_stream_without_an_answer_is_an_obstacle_until_the_router_answers() -> None:
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP) as router:
+        assert await group.ask(DB2) == ["router-silent"]
+        assert group.warnings() == ["router-silent"]
+        (question,) = group.first.questions_for(router, SHOP)
+        group.first.note_answer(question.id, DB1, "")
+        assert group.warnings() == []
+
+
+async def test_unreachable_server_is_an_outage_only_while_it_is_the_primary_and_is_tried_again() -> None:
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP) as router:
+        assert await group.ask(DB2, router, DB1, "no connection") == ["router-failing"]
+        assert group.outages() == []
+        group.promote(DB2)
+        assert group.outages() == ["router-failing"]
+        group.now_s += 2
+        (question,) = group.first.questions_for(router, SHOP)
+        group.first.note_answer(question.id, DB2, "")
+        assert group.outages() == []
+
+
+async def test_router_that_keeps_the_former_primary_has_not_followed() -> None:
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP) as router:
+        group.promote(DB2)
+        assert await group.ask(DB2, router, DB1) == ["router-failing"]
+
+
+async def test_router_with_a_former_name_of_the_cluster_would_not_follow() -> None:
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP):
+        group.primary = replace(group.primary, alias="store")
+        assert (await group.ask(DB2), group.outages()) == (["router-failing"], [])
+        group.promote(DB2)
+        assert group.outages() == ["router-failing"]

@@ -32,6 +32,7 @@ const STEP_WORDS = {
   lock_out: 'Block writes as soon as it responds again',
   hook: 'Call a hook',
   store: 'Update a key-value store',
+  route: 'Wait for the routers',
   change: 'Change',
 };
 

@@ -169,6 +169,7 @@ class SideEffects:
         automatic: The cluster is recovered automatically.
         description: The finding in one sentence; empty = not known.
         fence_required: Fencing hooks are called if the failed primary does not respond.
+        has_routers: A promotion ends when the routers have the new primary.
     """
 
     hooks: Hooks = NO_HOOKS
@@ -176,6 +177,7 @@ class SideEffects:
     automatic: bool = False
     description: str = ""
     fence_required: bool = False
+    has_routers: bool = False
 
 
 NO_SIDE_EFFECTS: Final = SideEffects()
@@ -222,6 +224,7 @@ class RecoveryMachine:
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
         self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is failover
         self.run.recorded_position = recorded_position
+        self.run.has_routers = side_effects.has_routers
         self._side_effects = side_effects
         self._procedure = self._with_hooks()
         self._replicas: tuple[InstanceKey, ...] = ()

@@ -25,17 +25,42 @@ def agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKe
     own = reports.get(primary, AgentReport(silent=True))
     if own.gate_closed and own.running and not own.silent:
         yield _unreachable("gate-closed", f"the agent of {primary} refuses the connections of applications", primary)
-    for address in sorted({address for report in reports.values() for address in report.virtual_ips}):
+    yield from _misplaced_addresses(reports, primary)
+    yield from unmoved_addresses(reports, primary, candidate)
+
+
+def _misplaced_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
+    for address in _addresses(reports):
         holders = [key for key, report in reports.items() if report.virtual_ips.get(address) and not report.silent]
         if stray := [key for key in holders if key != primary]:
             yield _unreachable("virtual-ip-misplaced", f"{stray[0]} has {address}, and is not the primary", stray[0])
-        elif not holders and not own.silent:
+        elif not reports.get(primary, AgentReport()).virtual_ips.get(address) and _are_recent(reports):
             yield _unreachable("virtual-ip-missing", f"{primary} does not have {address}", primary)
-        for server in filter(None, (primary, candidate)):
+
+
+def unmoved_addresses(reports: Reports, *servers: InstanceKey | None) -> Iterator[Condition]:
+    """Yield a problem for each virtual IP that could not move from or to one of some servers."""
+    for address in _addresses(reports):
+        for server in filter(None, servers):
             report = reports.get(server, AgentReport())
             if report.silent or address not in report.virtual_ips or any(address in text for text in report.problems):
                 evidence = f"{address} would not move: {server} has no responding agent that can manage it"
                 yield not_ready("virtual-ip-unmanaged", evidence, _remedy(server), server)
+
+
+def unreachable_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
+    """Yield why a virtual IP is not known to be on the primary alone."""
+    yield from _misplaced_addresses(reports, primary)
+    yield from unmoved_addresses(reports, primary)
+
+
+def _are_recent(reports: Reports) -> bool:
+    """Return whether any agent reports to this node. An address stays where it is while its agent is silent."""
+    return any(not report.silent for report in reports.values())
+
+
+def _addresses(reports: Reports) -> list[str]:
+    return sorted({address for report in reports.values() for address in report.virtual_ips})
 
 
 def _unreachable(reason: str, evidence: str, server: InstanceKey) -> Condition:

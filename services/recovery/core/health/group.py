@@ -15,9 +15,10 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
-from primacy.recovery.v1.node_report_pb2 import NodeReport
+from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
 from services.recovery.core.cluster.registry_gates import moment
+from services.recovery.core.health.routers import uninformed_routers
 from services.recovery.core.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
 from services.shared.registry.items import Registry, author
 
@@ -67,27 +68,13 @@ class GroupView:
         return sorted((self.local, *filter(None, self.peers.values())), key=lambda report: report.node)
 
     @property
+    def routers(self) -> list[RouterReport]:
+        return [router for report in self.reports for router in report.routers]
+
+    @property
     def reports_lost_quorum(self) -> bool:
         """Whether this node is the one to send the message: the first of those in contact, none of which leads."""
         return self.reports[0] is self.local and not any(report.holds_lease for report in self.reports)
-
-
-def router_problems(reports: Sequence[NodeReport]) -> Iterator[Condition]:
-    """Yield a problem for each router that follows no gateway: it would keep sending writes to a former primary."""
-    for name in sorted({name for report in reports for name in report.routers}):
-        states = {report.routers.get(name) for report in reports}
-        if "following" in states:
-            continue
-        if "refused" in states:
-            evidence = f"the credential of the router {name} is refused, so it would not learn of a new primary"
-            yield not_ready(
-                "router-refused", evidence, "run `primacy token create haproxy`, and save the token in its --token-file"
-            )
-        else:
-            evidence = f"the router {name} has stopped following the nodes, so it would not learn of a new primary"
-            yield not_ready(
-                "router-silent", evidence, "see the log of HAProxy there; a retired router is forgotten after an hour"
-            )
 
 
 def router_chooses_writers(proxy: str, statements: str) -> Condition:
@@ -154,7 +141,7 @@ def group_conditions(
         *_coverage_problems(view, cluster_ids),
         *_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
-        *router_problems(view.reports),
+        *uninformed_routers(view.routers),
         *_silent_nodes(view),
         *_differences(view.reports),
     ]

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
-from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.candidates.outcome import ReplicaSet
@@ -191,14 +191,14 @@ def failover_ready(
         if server.downtime is not None and server.downtime.is_drain:
             problems = [_despite_drain(cause, server.key, server.downtime.owner) for cause in problems]
     condition = condition_of(Condition.TYPE_FAILOVER_READY, problems, proof)
-    if problems and accepted:
+    if problems and accepted and condition.severity != SEVERITY_CRITICAL:  # That is an outage now.
         condition.accepted = accepted
     return condition
 
 
 def _despite_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
     of_rehearsal = (_NOT_REHEARSED.reason, *(reason for reason, _ in _REASONS.values()))
-    if cause.reason not in of_rehearsal and cause.instance != str(drained):
+    if cause.severity == SEVERITY_CRITICAL or (cause.reason not in of_rehearsal and cause.instance != str(drained)):
         return cause
     excused = copy(cause)
     excused.accepted = "" if cause.reason == _OVERDUE else f"{drained} is drained by {owner}"

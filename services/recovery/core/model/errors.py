@@ -78,6 +78,16 @@ class DeclarationRefused(DomainError):
 
 
 @dataclass
+class RouterUnknown(DomainError):
+    """No gateway knows a router with this name."""
+
+    name: str
+
+    def __str__(self) -> str:
+        return f"no gateway knows a router {self.name}; `primacy status` names those that do not follow"
+
+
+@dataclass
 class WorkRefused(DomainError):
     """Planned work cannot begin or continue; the reason includes the remedy."""
 

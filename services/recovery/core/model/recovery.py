@@ -211,6 +211,14 @@ class Recovery:
         unanswered = (step for step in self.steps if step.kind is StepKind.PROMOTE and step.state is StepState.UNKNOWN)
         return frozenset(step.instance for step in unanswered if step.instance is not None)
 
+    @property
+    def routing_error(self) -> str:
+        """Why applications did not reach the new primary when this promotion ended; empty if nothing showed that."""
+        route = self.last_step(StepKind.ROUTE)
+        if route is None or route.state is not StepState.FAILED:
+            return ""
+        return f"applications may not reach {self.successor}: {route.error}"
+
     def last_step(self, kind: StepKind, instance: InstanceKey | None = None) -> Step | None:
         """Return the newest step of a kind (on an instance, if given), or None."""
         for step in reversed(self.steps):

@@ -59,6 +59,7 @@ class StepKind(enum.Enum):
     VERIFY = "verify"
     HOOK = "hook"
     STORE = "store"
+    ROUTE = "route"
     CHANGE = "change"
     UNDO = "undo"
     RECONNECT = "reconnect"

@@ -47,12 +47,18 @@ _CAUGHT_UP: Final = timedelta(seconds=2)
 
 @dataclass(frozen=True, slots=True)
 class DrainTerms:
-    """The options of a drain; `successor` is the new primary, None = the best replica."""
+    """The options of a drain.
+
+    Attributes:
+        successor: The new primary; None = the best replica.
+        force: Replace the primary even if a router would not follow.
+    """
 
     owner: str
     reason: str
     downtime: timedelta = DEFAULT_DOWNTIME
     successor: InstanceKey | None = None
+    force: bool = False
 
 
 # Out of service.
@@ -78,6 +84,10 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
             return Change(request, f"{replica.key} replicates from {source}")
     if place.primary in servers:
         return _hand_over(place, drains[servers.index(place.primary)], terms)
+    for entry in drains:
+        if (switchover := place.ended(entry.recovery_id)) is not None and switchover.routing_error:
+            refusal = f"{entry.endpoint} was replaced, but {switchover.routing_error}; then repeat the command"
+            return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
     return next(_in_use(place, drains), None)
 
 
@@ -137,7 +147,7 @@ def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Mov
         return Store(place.work.without_drained(entry.endpoint), refusal=str(refusal))
     if attempt is not None or not entry.recovery_id:  # A failover may have returned the role.
         return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
-    return Switchover(successor, entry)
+    return Switchover(successor, entry, terms.force)
 
 
 def _successor(place: Workplace, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:

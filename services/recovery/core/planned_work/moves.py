@@ -87,6 +87,7 @@ class Switchover:
 
     successor: InstanceKey
     drain: DrainedServer
+    force: bool = False
 
 
 @dataclass(frozen=True, slots=True)

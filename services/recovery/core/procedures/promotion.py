@@ -234,6 +234,8 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     former = run.old_primary if is_unstarted else None
     verified = yield from execute(Step(0, StepKind.VERIFY, successor), followers=_followers(run), former=former)
     _record_errant(run, verified)
+    if run.has_routers:
+        yield from execute(Step(0, StepKind.ROUTE))
     run.end(*_verdict(run, verified))
 
 
@@ -242,6 +244,8 @@ def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
     recovery = run.recovery
     if verified.reading is not None and not verified.reading.writable:
         return RecoveryState.FAILED, f"{recovery.successor} was promoted, but accepts no writes: {verified.error}"
+    if problem := recovery.routing_error:
+        return RecoveryState.SUCCEEDED_WITH_LOSSES, "; ".join(filter(None, (verified.error, problem)))
     if recovery.requested_successor not in (None, recovery.successor):
         return (
             RecoveryState.OTHER_PROMOTED,

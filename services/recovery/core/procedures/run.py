@@ -85,6 +85,7 @@ class Run:
         read_times: When each was read, unless a step has changed it since.
         former_primaries, rebuild_hook: See `Situation`.
         has_agent: See `Situation`; as it was when this leader began.
+        has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
         rescue: See `Situation`.
         plan: The newest decision of the procedure, or why it was refused.
@@ -111,6 +112,7 @@ class Run:
         self.read_times: dict[InstanceKey, datetime] = {}
         self.rebuild_hook = ""
         self.has_agent = False
+        self.has_routers = False
         self.recorded_position = ""
         self.fence: StepResult | None = None
         self.rescue: RescueResult | None = None

@@ -12,7 +12,10 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final, NoReturn, Protocol, TypeVar
 
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
+
 from services.recovery.core.key_value_entries import StoredEntries, Write
+from services.shared.topology.key import InstanceKey
 
 _FIRST_PAUSE_S: Final = 0.2
 
@@ -35,6 +38,50 @@ async def keep_correct(correct: Callable[[], Awaitable[bool]], changed: asyncio.
             async with asyncio.timeout(interval_s if responded else pause_s):
                 await changed.wait()
                 changed.clear()
+
+
+class KnownPrimaries:
+    """The primaries that one router is known to have, which are those of its last successful update."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._by_cluster: dict[str, tuple[int, InstanceKey]] = {}
+
+    def note(self, cluster_id: str, epoch: int, primary: InstanceKey, *, is_written: bool) -> None:
+        if is_written:
+            self._by_cluster[cluster_id] = epoch, primary
+        else:
+            self._by_cluster.setdefault(cluster_id, (0, primary))
+
+    def report(self, error: str, cluster_id: str = "") -> RouterReport:
+        """Return a report, given why an update has failed; empty = it has not."""
+        epoch, primary = self._by_cluster.get(cluster_id, (0, ""))
+        return RouterReport(
+            name=self._name,
+            kind=RouterReport.KIND_PUBLISHED,
+            state=RouterReport.STATE_NOT_UPDATED if error else RouterReport.STATE_FOLLOWING,
+            cluster_id=cluster_id,
+            epoch=epoch,
+            primary=str(primary),
+            error=error,
+        )
+
+    def reports(self, error: str) -> list[RouterReport]:
+        """Return a report on the router, and after an error one for each of its clusters."""
+        return [self.report(error, cluster_id) for cluster_id in ("", *(self._by_cluster if error else ()))]
+
+
+async def error_of(name: str, update: Awaitable[object], request: CheckRoutersRequest) -> str:
+    """Return why an update of a router fails, or does not end within the wait of a check; empty if it succeeds."""
+    wait_s = request.wait.ToTimedelta().total_seconds()
+    try:
+        async with asyncio.timeout(wait_s):
+            await update
+    except StoreUnavailable as error:
+        return str(error)
+    except TimeoutError:
+        return f"{name}: no response within {wait_s:g} s"
+    return ""
 
 
 class KeyValueStore(Protocol):

@@ -1,7 +1,7 @@
 """Keeps the writer and reader hostgroups of ProxySQL servers correct, through their admin interfaces.
 
 Only the node that leads does this: an isolated node may not know the current primary. The others only end a drain that
-has expired, since there may be no leader. Each ProxySQL server has its own thread, and no recovery waits for one.
+has expired, since there may be no leader. Each ProxySQL server has its own thread, and no promotion waits for one.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from datetime import timedelta
 from typing import Any, Final, NoReturn
 
 import pymysql
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.controller.state import NodeState
+from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.proxysql import (
     ClusterHostgroups,
@@ -28,7 +30,13 @@ from services.recovery.core.proxysql import (
     wanted_readers,
     wanted_writer,
 )
-from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable, keep_correct
+from services.recovery.integrations.publish.ports import (
+    ClientThread,
+    KnownPrimaries,
+    StoreUnavailable,
+    error_of,
+    keep_correct,
+)
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.convert import instance_to_proto
@@ -86,6 +94,12 @@ def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroup
                 wanted_readers(hostgroups.reader, writer, keys, readable, from_primary=policy.read_from_primary)
             )
     return (*writers, *readers)
+
+
+def routed_primaries(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> Sequence[PublishedPrimary]:
+    """Return the primaries of the clusters that have hostgroups."""
+    aliases = {hostgroups.cluster for hostgroups in clusters}
+    return [primary for primary in node_state.primaries.values() if primary.alias in aliases] if aliases else ()
 
 
 def resumed_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> Sequence[WantedHostgroup]:
@@ -187,17 +201,21 @@ class ProxysqlPublisher:
         hostgroups: Callable[[], Sequence[WantedHostgroup]],
         version: Callable[[], object],
         interval: timedelta,
+        primaries: Callable[[], Sequence[PublishedPrimary]] = tuple,
     ) -> None:
         """Create the publisher.
 
         Args:
             hostgroups: Returns what the hostgroups should have.
             version: Returns another value whenever `hostgroups` may have changed.
+            primaries: Returns the primaries in `hostgroups`.
         """
         self._servers = servers
         self._hostgroups = hostgroups
         self._interval = interval
         self._version = version
+        self._primaries = primaries
+        self._known = {server.name: KnownPrimaries(server.name) for server in servers}
         self._seen: object = None
         self.errors: dict[str, str] = {}
         """Why the last correction of each server failed; empty = it did not."""
@@ -212,6 +230,33 @@ class ProxysqlPublisher:
             for changed in self._changed.values():
                 changed.set()
 
+    def reports(self) -> list[RouterReport]:
+        if not (self._servers and self._primaries()):
+            return []
+        return [report for name, known in self._known.items() for report in known.reports(self.errors.get(name, ""))]
+
+    async def check(self, request: CheckRoutersRequest) -> list[RouterReport]:
+        """Correct all servers now, if a cluster has hostgroups and this node leads; return the results."""
+        if not any(primary.cluster_id == request.cluster_id for primary in self._primaries()):
+            return []
+        errors = await asyncio.gather(
+            *(error_of(server.name, self._correct(server), request) for server in self._servers)
+        )
+        return [
+            known.report(error, request.cluster_id) for known, error in zip(self._known.values(), errors, strict=True)
+        ]
+
+    async def _correct(self, server: ProxysqlServer) -> None:
+        hostgroups, primaries, is_written = self._hostgroups(), self._primaries(), False
+        try:
+            self.monitor_removals[server.name] = await server.correct(hostgroups) if hostgroups else ""
+            is_written = True
+        finally:
+            for primary in primaries:
+                self._known[server.name].note(
+                    primary.cluster_id, primary.epoch, primary.endpoint, is_written=is_written
+                )
+
     async def run(self) -> None:
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -222,9 +267,9 @@ class ProxysqlPublisher:
 
     async def _keep(self, server: ProxysqlServer, changed: asyncio.Event) -> NoReturn:
         async def correct() -> bool:
-            problem, hostgroups = "", self._hostgroups()
+            problem = ""
             try:
-                self.monitor_removals[server.name] = await server.correct(hostgroups) if hostgroups else ""
+                await self._correct(server)
             except StoreUnavailable as error:
                 problem = str(error)
             if problem != self.errors.get(server.name, ""):

@@ -23,14 +23,29 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 import grpc
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
-from services.recovery.core.key_value_entries import Announcement, Newer, StoreAddress, Write, announcements, reconcile
+from services.recovery.core.key_value_entries import (
+    TOKEN,
+    Announcement,
+    Newer,
+    StoreAddress,
+    Write,
+    announcements,
+    reconcile,
+)
 from services.recovery.core.model.step import StepState
 from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
-from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable, keep_correct
+from services.recovery.integrations.publish.ports import (
+    KeyValueStore,
+    KnownPrimaries,
+    StoreUnavailable,
+    error_of,
+    keep_correct,
+)
 from services.shared.runtime.grpc_client import open_channel
 
 log = logging.getLogger(__name__)
@@ -71,6 +86,7 @@ class StorePublisher:
         self._interval = interval
         self._changed = asyncio.Event()
         self._logged_problems: dict[str, str] = {}
+        self._known = KnownPrimaries(store.name)
         self.right = False
         """Whether all entries were correct at the last comparison."""
         self.error = ""
@@ -109,12 +125,35 @@ class StorePublisher:
         ]
         return "; ".join(summaries)
 
+    def reports(self) -> list[RouterReport]:
+        return self._known.reports(self.error and f"{self.name} ({self.error})")
+
+    async def check(self, request: CheckRoutersRequest) -> list[RouterReport]:
+        """Return whether the entries of a cluster can be written now; nothing if it has none, or a later epoch."""
+        own = (wanted for wanted in self._wanted()[0].values() if wanted.cluster_id == request.cluster_id)
+        wanted = next(own, None)
+        if wanted is None or wanted.epoch < request.epoch:
+            return []
+
+        async def update() -> None:
+            await self.publish(request.cluster_id)
+            if str(wanted.endpoint) != request.server:  # Only a write shows that the next one will be accepted.
+                key = f"{self._prefix}/{wanted.alias}"
+                stored = await self._store.read(key)
+                same = Write({TOKEN: str(stored.token)}, (), stored.version, frozenset(stored.values))
+                await self._store.write(key, same)
+
+        error = await error_of(self.name, update(), request)
+        return [self._known.report(error and f"{self.name} ({error})", request.cluster_id)]
+
     async def _round(self) -> bool:
         """Compare all entries once; return whether the store was reachable."""
         by_alias, problems = self._wanted()
         for cluster_id, problem in problems.items():
             self._log_once(f"cluster {cluster_id}", problem)
         failures = 0
+        for wanted in by_alias.values():
+            self._known.note(wanted.cluster_id, wanted.epoch, wanted.endpoint, is_written=False)
         for wanted in by_alias.values():
             try:
                 outcome = await self._bring_up(wanted)
@@ -136,6 +175,7 @@ class StorePublisher:
         for _ in range(_ATTEMPTS):
             outcome = reconcile(wanted, await self._store.read(key))
             if not isinstance(outcome, Write):
+                self._known.note(wanted.cluster_id, wanted.epoch, wanted.endpoint, is_written=outcome is None)
                 return outcome
             if await self._store.write(key, outcome):
                 facts = {"store": self.name, "key": key, "instance": str(wanted.endpoint), "epoch": wanted.epoch}
@@ -175,10 +215,12 @@ class Stores:
         """For each store, whether its entries were correct at the last comparison."""
         return {name: publisher.right for name, publisher in self._publishers.items()}
 
-    @property
-    def errors(self) -> list[str]:
-        """Each store that cannot be updated, with the reason."""
-        return [f"{name} ({publisher.error})" for name, publisher in self._publishers.items() if publisher.error]
+    def reports(self) -> list[RouterReport]:
+        return [report for publisher in self._publishers.values() for report in publisher.reports()]
+
+    async def check(self, request: CheckRoutersRequest) -> list[RouterReport]:
+        checked = await asyncio.gather(*(publisher.check(request) for publisher in self._publishers.values()))
+        return [report for reports in checked for report in reports]
 
     async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Publish the new primary of a recovery in one store, and read it back; see `ports.SideEffectHandler`."""

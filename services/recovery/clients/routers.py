@@ -1,0 +1,164 @@
+"""Asks everything that leads applications to a primary, before and after a promotion; see `core/health/routers.py`.
+
+Each node asks the HAProxies at its own gateway, and tries its own key-value stores. The leader also tries ProxySQL,
+and has the reports of the agents that move virtual IPs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
+from typing import Final
+
+import grpc
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import node_report_pb2 as pb
+from primacy.recovery.v1.health_pb2 import AgentReport
+
+from services.recovery.clients.nodes import Gateway, GroupWatch, Publisher, hook_problems
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.health.agents import unmoved_addresses, unreachable_addresses
+from services.recovery.core.health.routers import obstacles
+from services.recovery.core.hooks import Hooks, hooks_after, parallel_hooks
+from services.recovery.core.model.errors import RouterUnknown, WorkRefused
+from services.recovery.core.model.recovery import AUTOMATIC
+from services.recovery.core.model.step import RecoveryKind, StepState
+from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.grpc_client import end_if_cancelled
+from services.shared.runtime.mapping import duration_to_proto
+from services.shared.topology.key import InstanceKey
+
+_AFTER_REQUEST: Final = timedelta(seconds=5)
+_AFTER_FAILURE: Final = timedelta(seconds=1)
+"""Routers often fail together with a primary, and the last hooks of a failover wait for this step."""
+_TRANSPORT_S: Final = 1.0
+"""What a call may take beyond the wait for routers."""
+_FORGET_S: Final = 3.0
+_POLL_S: Final = 0.02
+
+
+class RouterChecks:
+    """The `Routers` of this node."""
+
+    def __init__(
+        self,
+        node: Callable[[], RecoveryNode],
+        group: Callable[[], GroupWatch],
+        gateway: Gateway,
+        publishers: Sequence[Publisher],
+    ) -> None:
+        self._node = node
+        self._group = group
+        self._gateway = gateway
+        self._publishers = publishers
+        self._answered: set[str] = set()
+        """The clusters that had routers at their last check, which may be newer than the reports of the nodes."""
+
+    def exist(self, cluster_id: str) -> bool:
+        if cluster_id in self._answered or self._group().knows_routers:
+            return True
+        return any(report.virtual_ips for report in self._agents(cluster_id).values())
+
+    async def obstacles(
+        self, cluster_id: str, primary: InstanceKey, successor: InstanceKey, hooks: Hooks, within: timedelta
+    ) -> list[Condition]:
+        node, kind = self._node(), RecoveryKind.SWITCHOVER
+        record = node.state.primaries.get(cluster_id)
+        answers = await self._ask_all(cluster_id, record.epoch, successor, within) if record else []
+        after_promotion = Hooks((*parallel_hooks(hooks, kind), *hooks_after(hooks, kind, succeeded=True)))
+        return [
+            *obstacles(answers, successor, is_promoted=False),
+            *unmoved_addresses(self._agents(cluster_id), primary, successor),
+            *hook_problems(node.name, after_promotion),
+        ]
+
+    async def execute(self, command: Command, _: LeaseGuard) -> StepResult:
+        """Wait until the routers have the primary that a recovery has published; see `ports.SideEffectHandler`."""
+        recovery = command.recovery
+        assert recovery.successor is not None
+        within = _AFTER_FAILURE if recovery.started_by == AUTOMATIC else _AFTER_REQUEST
+        answers, addresses = await asyncio.gather(
+            self._ask_all(recovery.cluster_id, recovery.epoch, recovery.successor, within),
+            self._await_addresses(recovery.cluster_id, recovery.successor, within),
+        )
+        if problems := [*obstacles(answers, recovery.successor, is_promoted=True), *addresses]:
+            more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
+            error = f"{problems[0].evidence}{more}; {problems[0].remedy}"
+            return StepResult(command.step.number, StepState.FAILED, error=error)
+        return StepResult(command.step.number, StepState.DONE, f"all known routers have {recovery.successor}")
+
+    async def _await_addresses(self, cluster_id: str, primary: InstanceKey, within: timedelta) -> list[Condition]:
+        # Agents report once a second.
+        deadline_s = monotonic_s() + within.total_seconds() + _TRANSPORT_S
+        while True:
+            problems = list(unreachable_addresses(self._agents(cluster_id), primary))
+            if not problems or monotonic_s() > deadline_s:
+                return problems
+            await asyncio.sleep(_POLL_S)
+
+    def _agents(self, cluster_id: str) -> Mapping[InstanceKey, AgentReport]:
+        node = self._node()
+        servers = node.state.snapshot.instances
+        return {key: report for key, report in node.agents.reports().items() if servers[key].cluster_id == cluster_id}
+
+    async def _ask_all(
+        self, cluster_id: str, epoch: int, server: InstanceKey, within: timedelta
+    ) -> list[pb.RouterReport]:
+        """Return the answers of all nodes. While none knows a router, only this one is asked."""
+        group = self._group()
+        request = pb.CheckRoutersRequest(
+            cluster_id=cluster_id, epoch=epoch, server=str(server), wait=duration_to_proto(within)
+        )
+        timeout_s = within.total_seconds() + _TRANSPORT_S
+        peers = group.responding_peers() if group.knows_routers else []
+        calls = [asyncio.ensure_future(self.check_here(request))]
+        calls += [asyncio.ensure_future(peer.CheckRouters(request, timeout=timeout_s)) for peer in peers]
+        responses: list[pb.CheckRoutersResponse] = []
+        for response in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(response, pb.CheckRoutersResponse):
+                responses.append(response)
+            elif not isinstance(response, grpc.aio.AioRpcError):
+                raise response
+        end_if_cancelled()
+        answers = [router for response in responses for router in response.routers]
+        if all(response.gateway_down for response in responses):
+            answers += (pb.RouterReport(name=name, state=pb.RouterReport.STATE_SILENT) for name in group.haproxies)
+        (self._answered.add if answers else self._answered.discard)(cluster_id)
+        return answers
+
+    async def check_here(self, request: pb.CheckRoutersRequest) -> pb.CheckRoutersResponse:
+        """Return what the routers of this node answer."""
+        haproxies, *published = await asyncio.gather(
+            self._gateway.check(request), *(publisher.check(request) for publisher in self._publishers)
+        )
+        routers = [router for reports in (haproxies, *published) for router in reports or ()]
+        return pb.CheckRoutersResponse(routers=routers, gateway_down=haproxies is None)
+
+    async def forget(self, name: str) -> None:
+        """Make all gateways forget an HAProxy, or raise `RouterUnknown`, `WorkRefused` or `DependencyUnavailable`."""
+        group, request = self._group(), pb.DropRouterRequest(name=name)
+        was_known = await self.drop_here(name)
+        try:
+            for peer in group.responding_peers():
+                was_known |= (await peer.DropRouter(request, timeout=_FORGET_S)).was_known
+        except grpc.aio.AioRpcError as error:
+            end_if_cancelled()
+            raise DependencyUnavailable("recovery", f"another node still knows the router: {error.details()}") from None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_FORGET_S):
+                await group.read_reports()
+        if not was_known and name in group.haproxies:
+            raise WorkRefused(f"the router {name} follows the nodes: stop it first")
+        if not was_known:
+            raise RouterUnknown(name)
+
+    async def drop_here(self, name: str) -> bool:
+        """Make the gateway of this node forget an HAProxy; return whether it did."""
+        if was_known := await self._gateway.forget(name):
+            self._group().drop_router(name)
+        return was_known

@@ -1,0 +1,109 @@
+"""Whether routers send applications to the primary, and would follow a promotion. Pure.
+
+The same rules serve `FailoverReady`, the check before a planned promotion, and the last step of every promotion.
+Several nodes report on a router. It follows if it follows one of them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1.node_report_pb2 import RouterReport
+
+from services.recovery.core.health.verdict import problem
+from services.shared.topology.key import InstanceKey
+
+ROUTER_FAILING: Final = "router-failing"
+_FOLLOWING, _FAILING = RouterReport.STATE_FOLLOWING, RouterReport.STATE_FAILING
+_BY_CLARITY: Final = (_FAILING, RouterReport.STATE_REFUSED, RouterReport.STATE_NOT_UPDATED, RouterReport.STATE_SILENT)
+"""Of several reports on a router, the first of these states explains most."""
+_UNINFORMED: Final = ", so it would not learn of a new primary"
+
+
+def uninformed_routers(reports: Iterable[RouterReport]) -> Iterator[Condition]:
+    """Yield a problem for each HAProxy that follows no gateway, whichever clusters it routes."""
+    general = (report for report in reports if not report.cluster_id and report.kind == RouterReport.KIND_HAPROXY)
+    for of_router in _by_name(general):
+        if not _follows(of_router):
+            yield _problem(_clearest(of_router), _UNINFORMED)
+
+
+def doubtful_routes(reports: Sequence[RouterReport]) -> dict[str, list[RouterReport]]:
+    """Return the periodic reports that `misrouted` needs, by cluster ID."""
+    following = {report.name for report in reports if report.state == _FOLLOWING}
+    by_cluster = defaultdict[str, list[RouterReport]](list)
+    for report in reports:
+        if report.cluster_id and (report.state == _FAILING or report.name not in following):
+            by_cluster[report.cluster_id].append(report)
+    return by_cluster
+
+
+def misrouted(reports: Iterable[RouterReport], primary: InstanceKey) -> Iterator[Condition]:
+    """Yield a critical problem for each router of a cluster whose applications do not reach its primary."""
+    for of_router in _by_name(reports):
+        newest = max(report.epoch for report in of_router)
+        failing = [report for report in of_router if report.state == _FAILING and _names(report, primary)]
+        known = (report for report in of_router if report.state != _FAILING and report.epoch == newest)
+        if failing:
+            yield _problem(failing[0], "", critical=True)
+        elif outdated := [report for report in known if not _names(report, primary)]:
+            report = _clearest(outdated)
+            yield _problem(report, f"; it last had the former primary {report.primary}", critical=True)
+
+
+def obstacles(answers: Iterable[RouterReport], server: InstanceKey, *, is_promoted: bool) -> Iterator[Condition]:
+    """Yield a problem for each router that was asked about a server, and would not route to it.
+
+    Its `instance` is set if another server may do.
+    """
+    for of_router in _by_name(answers):
+        if _follows(of_router):
+            continue
+        report = _clearest(of_router)
+        if report.state == _FAILING:
+            yield _problem(report, "", server)
+        else:
+            yield _problem(report, "" if is_promoted else _UNINFORMED)
+
+
+def _problem(
+    report: RouterReport, consequence: str, server: InstanceKey | None = None, *, critical: bool = False
+) -> Condition:
+    name = report.name
+    match report.state:
+        case RouterReport.STATE_REFUSED:
+            reason, evidence = "router-refused", f"the credential of the router {name} is refused"
+            remedy = "run `primacy token create haproxy`, and save the token in its --token-file"
+        case RouterReport.STATE_FAILING:
+            reason, evidence = ROUTER_FAILING, f"the router {name} {report.error}"
+            remedy = "check that connection from its host, and generate its configuration again if names have changed"
+        case RouterReport.STATE_NOT_UPDATED:
+            reason, evidence = "router-not-updated", f"primacy cannot update {report.error}"
+            remedy = "check its address and account in the settings of recovery, or remove it there"
+        case _:
+            reason, evidence = "router-silent", f"the router {name} has stopped following the nodes"
+            remedy = f"see the log of HAProxy there; if it is permanently gone: `primacy routing forget {name}`"
+    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence + consequence, remedy, server, critical=critical)
+
+
+def _by_name(reports: Iterable[RouterReport]) -> list[list[RouterReport]]:
+    by_name = defaultdict[str, list[RouterReport]](list)
+    for report in reports:
+        by_name[report.name].append(report)
+    return [by_name[name] for name in sorted(by_name)]
+
+
+def _follows(reports: Iterable[RouterReport]) -> bool:
+    return any(report.state == _FOLLOWING for report in reports)
+
+
+def _clearest(reports: Sequence[RouterReport]) -> RouterReport:
+    return next((report for state in _BY_CLARITY for report in reports if report.state == state), reports[0])
+
+
+def _names(report: RouterReport, server: InstanceKey) -> bool:
+    """Gateways write an IPv6 address without brackets."""
+    return report.primary in (str(server), f"{server.host}:{server.port}")

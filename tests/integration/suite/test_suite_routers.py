@@ -1,0 +1,171 @@
+"""A planned promotion is refused if a real router would not follow it; if it happens anyway, the status is critical."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import signal
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import health_pb2
+
+from benchmarks.planned import Installation, restart_with_agent
+from tests.support.behind_haproxy import haproxy_of
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.lab.haproxy import OLDEST, SOURCE, HaProxy
+from tests.support.lab.packages import PackageSource
+from tests.support.lab.stores import KINDS, StoreServer
+from tests.support.operator import Operator, is_read_only, named_shop, suite_of
+from tests.support.proxysql_stand_in import proxysql_stand_in
+from tests.support.suite import Suite
+
+pytestmark = pytest.mark.timeout(240)
+
+_REFUSED = "applications would be unable to write after a switchover"
+
+
+def _suite(fleet: Fleet, directory: Path, nodes: int = 1, **settings: str) -> Suite:
+    account = fleet.credentials.replication
+    settings |= {
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
+    }
+    return Suite(fleet, directory / "suite", nodes=nodes, settings=settings)
+
+
+async def _output(operator: Operator, line: str, code: int) -> str:
+    return " ".join((await operator.run(line, code=code)).split())
+
+
+async def _await_route(proxy: HaProxy, cluster: str, server: LabInstance) -> None:
+    def is_routed() -> bool:
+        return proxy.servers_up(f"{cluster}_primary") == [server.endpoint]
+
+    await eventually(is_routed, within=30, retry_on=OSError, message=lambda: proxy.log)
+
+
+async def _await_story(suite: Suite, start: str, *, is_critical: bool) -> None:
+    async def has_story() -> bool:
+        for node in suite.nodes:
+            (cluster,) = (await node.health()).clusters
+            assert cluster.story.headline.startswith(start), cluster.story
+            assert (cluster.verdict == health_pb2.VERDICT_CRITICAL) is is_critical, cluster.story
+        return True
+
+    await eventually(has_story, within=30)
+
+
+async def _new_token(operator: Operator, name: str, file: Path) -> None:
+    (token,) = set(re.findall(r"primacy_[\w-]+", await operator.run(f"token create {name} --expires 1d")))
+    await asyncio.to_thread(file.write_text, token)
+
+
+@pytest.mark.mysql
+async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it_follows_or_is_forgotten(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet, token_file = await lab.deploy("p -> r1"), tmp_path / "token"
+    async with _suite(fleet, tmp_path, nodes=3) as suite:
+        operator = await named_shop(suite, fleet)
+        await _new_token(operator, "haproxy", token_file)
+        async with haproxy_of(suite, fleet, token_file=token_file) as (proxy, cluster, _):
+            await _await_route(proxy, cluster, fleet["p"])
+            await operator.run("token revoke haproxy --reason test")
+            await eventually(lambda: proxy.log.count(" 401 ") >= 3, within=30, message=lambda: proxy.log)
+
+            for command in ("switchover shop", "switchover shop --plan", "drain {p}", "roll shop -- false"):
+                output = await _output(operator, command, code=1)
+                assert f"{_REFUSED}: the credential of the router" in output, output
+            assert not await is_read_only(fleet["p"])
+
+            assert "a router does not follow" in await _output(operator, "switchover shop --force", code=5)
+            await _await_story(suite, "applications do not reach the primary: the credential", is_critical=True)
+
+            await _new_token(operator, "haproxy2", token_file)
+            await _await_route(proxy, cluster, fleet["r1"])
+            await _await_story(suite, "writes work", is_critical=False)
+
+        (name,) = set(re.findall(r"routing forget (\S+)`", await _output(operator, "switchover shop", code=1)))
+        await operator.run(f"routing forget {name}")
+        assert "no gateway knows" in await operator.run(f"routing forget {name}", code=None)
+        await operator.run("switchover shop")
+
+
+@pytest.mark.parametrize(
+    ("flavor", "source"),
+    [
+        pytest.param(Flavor.MYSQL, SOURCE, marks=pytest.mark.mysql, id="mysql"),
+        pytest.param(Flavor.MARIADB, OLDEST, marks=pytest.mark.mariadb, id="mariadb"),
+    ],
+)
+async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(
+    lab: Lab, tmp_path: Path, flavor: Flavor, source: PackageSource
+) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, behind_proxies=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("rule set {r1} prefer --reason test")
+        async with haproxy_of(suite, fleet, source) as (proxy, cluster, _):
+            await _await_route(proxy, cluster, fleet["p"])
+            await fleet["r1"].cut_off([proxy.process.pid])
+
+            output = await _output(operator, "switchover shop --to {r1}", code=1)
+            assert _REFUSED in output
+            assert f"cannot connect to {fleet['r1'].endpoint}" in output
+            assert f"{fleet['r1'].endpoint} is passed over" in await _output(operator, "switchover shop --choose", 0)
+            assert proxy.servers_up(f"{cluster}_primary") == [fleet["r2"].endpoint]
+
+            assert "applications may not reach" in await _output(operator, "drain {r2} --to {r1} --force", code=1)
+            await _await_story(suite, "applications do not reach the primary: the router", is_critical=True)
+            await fleet["r1"].network.heal()
+            await _await_story(suite, "writes work", is_critical=False)
+            await operator.run("drain {r2}")
+
+
+@pytest.mark.mysql
+async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdown(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1")
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        async with haproxy_of(suite, fleet) as (proxy, cluster, port):
+            await _await_route(proxy, cluster, fleet["p"])
+            proxy.process.signal(signal.SIGSTOP)
+            assert "has stopped following the nodes" in await _output(operator, "switchover shop", code=1)
+
+            await restart_with_agent(Installation(lab, fleet, suite, cluster, port, tmp_path))
+            assert "switchover" in await operator.run("recoveries")
+            await _await_story(suite, "applications do not reach the primary: the router", is_critical=True)
+
+            proxy.process.signal(signal.SIGCONT)
+            await _await_route(proxy, cluster, fleet["r1"])
+            await _await_story(suite, "writes work", is_critical=False)
+
+
+@pytest.mark.mysql
+async def test_proxysql_or_store_that_cannot_be_updated_prevents_a_switchover(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1")
+    async with StoreServer(next(kind for kind in KINDS if kind.name == "etcd"), tmp_path) as etcd:
+        with proxysql_stand_in() as proxysql:
+            settings = {
+                "PRIMACY_RECOVERY_KEY_VALUE_STORES": json.dumps([etcd.address]),
+                "PRIMACY_RECOVERY_PROXYSQL_SERVERS": f"127.0.0.1:{proxysql.port}",
+                "PRIMACY_RECOVERY_PROXYSQL_HOSTGROUPS": json.dumps(["shop=10"]),
+            }
+            async with _suite(fleet, tmp_path, 1, **settings) as suite:
+                operator = await named_shop(suite, fleet)
+                assert f"all known routers have {fleet['r1'].endpoint}" in await _output(operator, "switchover shop", 0)
+
+                proxysql.broken = True
+                assert f"{_REFUSED}: primacy cannot update proxysql" in await _output(operator, "switchover shop", 1)
+                await operator.run("switchover shop --force", code=5)
+                await _await_story(suite, "applications do not reach the primary: primacy cannot", is_critical=True)
+                proxysql.broken = False
+                await _await_story(suite, "writes work", is_critical=False)
+
+                etcd.kill()
+                assert f"{_REFUSED}: primacy cannot update etcd" in await _output(operator, "switchover shop", code=1)
+                await operator.run("switchover shop --force", code=5)
+                await _await_story(suite, "applications do not reach the primary: primacy cannot", is_critical=True)
