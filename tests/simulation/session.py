@@ -440,6 +440,9 @@ class ModelSession(port.Session):
     def uncommitted(self) -> set[int]:
         return set()  # Each transaction of the model is one statement.
 
+    def prepared_count(self) -> int:
+        return 0
+
     def open_writes(self) -> list[port.OpenWrite]:
         return self._look(lambda _: [])
 

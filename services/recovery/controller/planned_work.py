@@ -17,7 +17,7 @@ from typing import Final
 from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.registry_gates import moment
-from services.recovery.core.model.change import ChangeRefused
+from services.recovery.core.model.change import ChangeKind, ChangeRefused, ChangeRequest
 from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import RecordUpdate
@@ -27,7 +27,17 @@ from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.planned_work import drains, roll
 from services.recovery.core.planned_work.drains import DrainTerms
-from services.recovery.core.planned_work.moves import Change, Copy, Inspect, Move, Store, Switchover, Waiting, Workplace
+from services.recovery.core.planned_work.moves import (
+    Change,
+    CloseSessions,
+    Copy,
+    Inspect,
+    Move,
+    Store,
+    Switchover,
+    Waiting,
+    Workplace,
+)
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -325,7 +335,9 @@ class PlannedWorkRequests:
                 return "other work in the cluster is running"
         return running
 
-    async def _next_move(self, job: _Job, place: Workplace) -> Store | Switchover | Copy | Change | Waiting | None:
+    async def _next_move(
+        self, job: _Job, place: Workplace
+    ) -> Store | Switchover | Copy | CloseSessions | Change | Waiting | None:
         while isinstance(move := job.next_move(place), Inspect):
             readings = (self._node.executor.software(place.server(key)) for key in move.servers)
             job.software.update(zip(move.servers, await asyncio.gather(*readings), strict=True))
@@ -338,10 +350,12 @@ class PlannedWorkRequests:
         if record is None:
             return ""
         recovery, progress = record.recovery, self._node.executor.progress(record.recovery.failed)
+        if recovery.change is not None and recovery.change.kind is ChangeKind.DRAIN_CLIENTS:
+            return f"readers are leaving {recovery.failed}" + (f": {progress}" if progress else "")
         text = f"the {recovery.kind.value.replace('_', ' ')} of {recovery.failed} is running"
         return f"{text}: {progress}" if progress else text
 
-    async def _make(self, place: Workplace, move: Store | Switchover | Copy | Change) -> Sequence[str]:
+    async def _make(self, place: Workplace, move: Store | Switchover | Copy | CloseSessions | Change) -> Sequence[str]:
         """Make one move, and return its effects."""
         record, requests, epoch = place.record, self._app.requests, Precondition(place.record.epoch)
         match move:
@@ -358,6 +372,13 @@ class PlannedWorkRequests:
                 elif problem:
                     raise WorkRefused(f"{problem}; `primacy status {record.alias}` shows what is drained")
                 return [problem or move.effect]
+            case CloseSessions(drain, timeout):
+                request = ChangeRequest(ChangeKind.DRAIN_CLIENTS, drain.endpoint, timeout=timeout, owner=drain.owner)
+                try:
+                    await requests.change(replace(request, request_id=drain.recovery_id, reason=drain.reason))
+                except ChangeRefused as refusal:
+                    raise WorkRefused(f"the sessions on {drain.endpoint} were not closed: {refusal}") from None
+                return []
         entry = move.drain
         try:
             if isinstance(move, Copy):
@@ -414,6 +435,7 @@ class PlannedWorkRequests:
             self._state.conditions.get(job.cluster_id, ()),
             {blocked.instance: f"{blocked.reason}; {blocked.unblocks}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
+            partial(node.policies.allows_changes, job.cluster_id),
             self._recovery,
             str(new_uuid()),
             dict(job.software),

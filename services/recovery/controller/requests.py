@@ -81,6 +81,7 @@ _CHECK: Final = timedelta(seconds=4)
 """How long routers get to answer before a switchover. Two checks must fit into the timeout of a command."""
 _FORCED_CHECK: Final = timedelta(seconds=1.5)
 """The same if the answer refuses nothing. The shutdown of a server waits 5 s for the start of its switchover."""
+_LONG_CHANGES: Final = (ChangeKind.ENABLE_CLUSTER_GTID, ChangeKind.DRAIN_CLIENTS)
 
 
 class Requests:
@@ -505,7 +506,7 @@ class Requests:
         return plan_change(replace(context, details=details))
 
     async def change(self, request: ChangeRequest) -> Recovery:
-        """Run a topology change, and return its record when it has ended; for a whole cluster, at its start."""
+        """Run a topology change, and return its record when it has ended; that of a long one, at its start."""
         known = await self._recoveries.requested(request.request_id)
         if known is not None and known.change is not None:
             return known
@@ -516,7 +517,7 @@ class Requests:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
         self._check_steps(plan)
         recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
-        return await self._recoveries.request(recovery, until_end=request.kind is not ChangeKind.ENABLE_CLUSTER_GTID)
+        return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES)
 
     def _check_steps(self, plan: ChangePlan) -> None:
         if not plan.cluster_id:

@@ -1,4 +1,4 @@
-"""Ends the sessions of applications before a switchover blocks writes. Runs in a thread.
+"""Ends the sessions of applications before a switchover blocks writes, and on a drained replica. Runs in a thread.
 
 Routers hold new connections back meanwhile, but cannot move a session. A pool that validates its connections replaces
 a closed one without an error, unless it is closed between the validation and the first statement. So a session is
@@ -29,6 +29,8 @@ _QUIET_S: Final = (0.02, 0.01, 0.01, 0.005, 0.005, 0.002)
 """The time of each round; the last is repeated. The first also lets the announcement reach the routers."""
 _QUIET_AFTER_PING_S: Final = 0.3
 """A pool pings at a checkout, and a statement follows as soon as its thread runs; it also pings idle connections."""
+_HURRY_S: Final = 2.0
+"""After this time, what remains is a long transaction, for which frequent rounds would only load the server."""
 _ADMITTING_ROUNDS: Final = 4
 """Later sessions are not waited for: their clients connect directly, and would return after each kill."""
 _MOST_KILLS: Final = 200
@@ -65,13 +67,21 @@ def drain_clients(work: AnyWork, timeout: timedelta) -> str:
             is_over = number > 0 and all(session.is_busy and session.age > timeout for session in remaining)
             if is_over or monotonic_s() - began_s >= timeout.total_seconds():
                 break
-            sleep(quiet_s)
+            sleep(quiet_s if monotonic_s() - began_s < _HURRY_S else _QUIET_S[0])
             if idle := list(filter(may_close, remaining)):
                 _kill(work, KillIdle(tuple((session.id, session.activity) for session in idle[:_MOST_KILLS])))
     except (PrivilegeMissing, StatementFailed) as error:
         return f"clients were not drained: {describe(error)}"
     elapsed_ms = (monotonic_s() - began_s) * 1000
     return f"drained {len(awaited) - len(remaining)} of {len(awaited)} sessions in {elapsed_ms:.0f} ms"
+
+
+def drain_readers(work: AnyWork, timeout: timedelta) -> str:
+    """Close all sessions of applications on a replica, and those that outlast the timeout by force; return how."""
+    work.session.take(work.guard)
+    work.session.progress = f"its sessions have {timeout.total_seconds():.0f} s to end their transactions"
+    outcome, closed = drain_clients(work, timeout), close_sessions(work)
+    return f"{outcome}, and closed {closed} more by force" if closed else outcome
 
 
 def close_sessions(work: AnyWork) -> int:

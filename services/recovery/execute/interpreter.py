@@ -31,6 +31,7 @@ from services.recovery.core.operations import (
     Threads,
     Wait,
     WaitForAnonymous,
+    WaitForClients,
     WaitForLogin,
     WaitForPosition,
     WaitForReplication,
@@ -42,6 +43,7 @@ from services.recovery.core.positions import applied_all, channel_from
 from services.recovery.core.replicate_from import changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import end_waiting_appliers, has_reached
+from services.recovery.execute.client_drain import drain_readers
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
 from services.recovery.execute.steps import (
     AnyWork,
@@ -78,6 +80,8 @@ Starter = Callable[[AnyWork, Operations], object]
 def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
     step, before = work.command.step, work.session.read_settings(work.read())
+    for wait in step.operations_of(WaitForClients):
+        return work.done(drain_readers(work, wait.timeout))
     for expected in step.operations_of(ExpectSource):
         channel = channel_named(before, expected.channel)
         if channel is None or channel.source not in (expected.source, step.source):

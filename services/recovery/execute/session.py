@@ -638,6 +638,10 @@ class Session(ABC):
         """Return the sessions that have changed rows and not committed."""
 
     @abstractmethod
+    def prepared_count(self) -> int:
+        """Return the number of prepared XA transactions that belong to no session."""
+
+    @abstractmethod
     def open_writes(self) -> list[OpenWrite]:
         """Return those transactions, and the writes outside any that have been running for a second."""
 

@@ -335,7 +335,9 @@ def preflight(work: AnyWork) -> StepResult:
 def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
     _note_privileged_clients(work)
     warning = unbound_warning(state.key, work.session.earlier_clients)
-    outcome = "; ".join(filter(None, ("is writable", warning)))
+    count = work.session.prepared_count()  # A read-only server still commits them.
+    prepared = f"warning: end its prepared XA transactions ({count}) on the new primary; here, a commit would be lost"
+    outcome = "; ".join(filter(None, ("is writable", warning, prepared if count else "")))
     return work.done(outcome, reading=state)
 
 

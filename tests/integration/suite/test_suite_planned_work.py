@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from contextlib import ExitStack, closing
 from pathlib import Path
 
+import pymysql
 import pytest
 from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_SWITCHOVER
 
@@ -155,3 +157,54 @@ async def test_writes_on_an_old_mariadb_primary_correct_the_story_of_its_switcho
         await fleet["p"].execute("SET SESSION tx_read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
         await eventually(lambda: story_has("Data is at risk"), within=30)
         assert not await story_has("nothing lost")
+
+
+async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> None:
+    options = {"p": ["--binlog-ignore-db=private", "--binlog-row-image=MINIMAL"]}
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        report = await operator.run("preflight shop", code=None)
+        assert "binlog_ignore_db = private" in report
+        assert "binlog_row_image = MINIMAL" in report
+
+        await fleet["b"].execute("INSERT INTO app.writes (id) VALUES (1)")
+
+        async def warns() -> bool:
+            return "transactions that the primary lacks" in await operator.run("retire {b} --plan")
+
+        await eventually(warns, within=30, message=suite.logs)
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_drain_of_a_replica_returns_when_its_pooled_readers_have_left(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    replica, account = fleet["a"], fleet.credentials.app
+
+    async def sessions() -> int:
+        return len(await replica.query(f"SELECT id FROM information_schema.processlist WHERE user = '{account.user}'"))
+
+    async def has_only_the_report() -> bool:
+        return await sessions() == 1
+
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        with ExitStack() as stack:
+            report, *pool = (stack.enter_context(closing(replica.connect(account=account))) for _ in range(5))
+            report.begin()
+            report.query("SELECT * FROM app.writes")
+            drain = asyncio.create_task(operator.run("drain {a}", within_s=90))
+            await eventually(has_only_the_report, within=40, retry_on=pymysql.MySQLError, message=suite.logs)
+            assert not drain.done()
+            report.query("SELECT * FROM app.writes")
+            report.commit()
+            assert "drained" in await drain
+            assert await sessions() == 0
+            with pytest.raises(pymysql.OperationalError):
+                pool[0].ping(reconnect=False)
+
+        with replica.connect(account=account) as maintenance:
+            await operator.run("drain {a}")
+            maintenance.ping(reconnect=False)

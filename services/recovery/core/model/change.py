@@ -38,6 +38,7 @@ class ChangeKind(enum.Enum):
     SET_SEMI_SYNC = "set_semi_sync"
     PURGE_BINARY_LOGS = "purge_binary_logs"
     KILL_QUERY = "kill_query"
+    DRAIN_CLIENTS = "drain_clients"
 
 
 class ChangeRefusal(enum.Enum):

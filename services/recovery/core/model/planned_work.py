@@ -21,6 +21,7 @@ class DrainedServer:
     recovery_id: str = ""
     replicas: tuple[InstanceKey, ...] = ()
     joining: bool = False
+    clients_left: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
 """Takes servers out of service, and returns them. Each function returns the next move, or None when none is left.
 
-    drain:   record -> move its replicas -> switchover -> acknowledgements end -> readers leave
+    drain:   record -> move its replicas -> switchover -> acknowledgements end -> routers turn away -> sessions end
     undrain: start replication -> catch up -> logins work -> its replicas return -> no finding -> record -> acknowledge
 
 A drain is recorded first, and only if the record is unchanged since the check. So two drains at the same time cannot
@@ -23,7 +23,16 @@ from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.planned_work import DrainedServer
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.planned_work.moves import Change, Copy, Move, Store, Switchover, Waiting, Workplace
+from services.recovery.core.planned_work.moves import (
+    Change,
+    CloseSessions,
+    Copy,
+    Move,
+    Store,
+    Switchover,
+    Waiting,
+    Workplace,
+)
 from services.recovery.core.planned_work.upgrades import require_logins
 from services.recovery.core.positions import executed, lag_of, received, without
 from services.recovery.core.procedures.switchover import plan_switchover
@@ -42,6 +51,8 @@ _LEAST_EXTENSION: Final = timedelta(minutes=10)
 """A request that is repeated while it waits does not write the record each time."""
 _READERS_LEAVE: Final = timedelta(seconds=2)
 """Gateways read a cluster once a second, and routers follow them at once."""
+_TRANSACTIONS_END: Final = timedelta(seconds=20)
+"""Longer than in a switchover, because no client waits meanwhile, and within the hold of a change."""
 _CAUGHT_UP: Final = timedelta(seconds=2)
 
 
@@ -88,7 +99,9 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
         if (switchover := place.ended(entry.recovery_id)) is not None and switchover.routing_error:
             refusal = f"{entry.endpoint} was replaced, but {switchover.routing_error}; then repeat the command"
             return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
-    return next(_in_use(place, drains), None)
+    if wait := next(_in_use(place, drains), None):
+        return wait
+    return next((move for entry in drains if (move := _close(place, entry))), None)
 
 
 def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
@@ -206,6 +219,26 @@ def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiti
         known = place.discovered.at(server.key)
         if (known is not None and known.downtime is None) or place.now < since + _READERS_LEAVE:
             yield Waiting(f"readers are leaving {server.key}")
+
+
+def _close(place: Workplace, entry: DrainedServer) -> Move | None:
+    """Return the next move until the sessions of a drained server were closed once. A router cannot move a session."""
+    server, attempt = place.server(entry.endpoint), place.ended(entry.recovery_id)
+    if entry.clients_left or entry.joining or not server.reading.last_check_valid:
+        return None
+    done = place.work.with_drained(replace(entry, clients_left=True))
+    if not place.may_change(server.key):
+        return Store(done, (f"warning: sessions on {server.key} stay open, because its mode is not `act`",))
+    if attempt is None:
+        if entry.recovery_id:
+            return CloseSessions(entry, _TRANSACTIONS_END)
+        return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
+    if attempt.change is None:  # Its switchover has closed them.
+        return None
+    if attempt.state.promoted:
+        return Store(done, tuple(f"{server.key}: {step.outcome}" for step in attempt.steps if step.outcome)[-1:])
+    refusal = f"{server.key} is drained, but still has sessions: {attempt.error}; repeat the command"
+    return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
 
 
 def _is_reconciled(place: Workplace, server: Instance) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
@@ -31,6 +31,7 @@ class Workplace:
         conditions: What analysis reports.
         blockers: Why the decision does not act on a server, with the remedy.
         is_reconciled: primacy may change the semi-synchronous settings of its servers now.
+        may_change: Returns whether the mode of a server is `act`.
         ended: Returns a recovery of the journal by its ID; None = it has not started, or was evicted.
         new_id: An unused ID for a recovery.
         software: The results of this request's `Inspect`; None = the server could not be read.
@@ -43,6 +44,7 @@ class Workplace:
     conditions: Sequence[Condition]
     blockers: Mapping[InstanceKey, str]
     is_reconciled: bool
+    may_change: Callable[[InstanceKey], bool]
     ended: Callable[[str], Recovery | None]
     new_id: str
     software: Mapping[InstanceKey, Software | None]
@@ -98,6 +100,14 @@ class Copy:
 
 
 @dataclass(frozen=True, slots=True)
+class CloseSessions:
+    """Start to close the sessions of applications on a drained replica, with the ID of its entry."""
+
+    drain: DrainedServer
+    timeout: timedelta
+
+
+@dataclass(frozen=True, slots=True)
 class Change:
     """Run a topology change. With `afterwards`, a failure is only reported, and that is stored in either case."""
 
@@ -121,4 +131,4 @@ class Waiting:
     unread: InstanceKey | None = None
 
 
-Move = Store | Switchover | Copy | Change | Inspect | Waiting
+Move = Store | Switchover | Copy | CloseSessions | Change | Inspect | Waiting

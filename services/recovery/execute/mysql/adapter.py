@@ -60,6 +60,7 @@ class MysqlSession(SqlSession):
     has_waiting_commits = queries.has_waiting_commits
     wait_cause = queries.wait_cause
     uncommitted = queries.uncommitted
+    prepared_count = queries.prepared_count
     open_writes = queries.open_writes
     row_lockers = queries.row_lockers
     lock_holders = queries.lock_holders

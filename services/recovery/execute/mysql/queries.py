@@ -533,6 +533,11 @@ _WRITING: Final = (
     " CONVERT_TZ(trx_started, 'SYSTEM', @@SESSION.time_zone), NOW()), 0) AS age_s"
     " FROM information_schema.innodb_trx WHERE trx_mysql_thread_id > 0"
 )
+_PREPARED: Final = (
+    "SELECT COUNT(*) AS count FROM information_schema.innodb_trx"
+    " WHERE trx_mysql_thread_id = 0 AND trx_rows_modified > 0 AND trx_state = 'RUNNING'"
+)
+"""`XA RECOVER` would need a further privilege."""
 _RUNNING: Final = (
     "SELECT ID AS id, TIME AS age_s, HEX(LEFT(INFO, 500)) AS beginning FROM {processlist}"
     " WHERE COMMAND IN ('Query', 'Execute') AND TIME >= 1 AND COALESCE(STATE, '') NOT LIKE 'Waiting%'"
@@ -860,6 +865,10 @@ def wait_cause(session: SqlSession) -> WaitCause | None:
 
 def uncommitted(session: SqlSession) -> set[int]:
     return {int(row["id"]) for row in session.query(_UNCOMMITTED)[0]}
+
+
+def prepared_count(session: SqlSession) -> int:
+    return int(session.query(_PREPARED)[0][0]["count"])
 
 
 def open_writes(session: SqlSession) -> list[OpenWrite]:

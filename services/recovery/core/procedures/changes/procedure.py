@@ -46,6 +46,7 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.SET_SEMI_SYNC: replication.plan_semi_sync_switch,
     ChangeKind.PURGE_BINARY_LOGS: server_changes.plan_purge,
     ChangeKind.KILL_QUERY: server_changes.plan_kill,
+    ChangeKind.DRAIN_CLIENTS: server_changes.plan_drain_clients,
 }
 
 

@@ -12,7 +12,15 @@ from typing import Final
 
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
-from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
+from services.recovery.core.operations import (
+    MAX_INJECTED,
+    InjectEmpty,
+    Kill,
+    PurgeBinaryLogs,
+    SetReadOnly,
+    WaitForClients,
+    dialect_of,
+)
 from services.recovery.core.positions import executed, missing
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.steps import change_step
@@ -176,6 +184,14 @@ def plan_kill(context: ChangeContext) -> ChangePlan:
     what = "the session" if context.request.whole_session else "the query"
     step = change_step(instance, f"end {what} of {session.user}", Kill(number, context.request.whole_session))
     return context.plan((step,))
+
+
+def plan_drain_clients(context: ChangeContext) -> ChangePlan:
+    instance = context.instance
+    if instance.key == context.primary:
+        raise Refused(ChangeRefusal.NOT_A_REPLICA, f"{instance.key} is the primary")
+    wait = WaitForClients(timeout=context.request.timeout)
+    return context.plan((change_step(instance, "close the sessions of applications", wait),))
 
 
 def plan_read_only(context: ChangeContext) -> ChangePlan:
