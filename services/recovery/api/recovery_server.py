@@ -371,7 +371,8 @@ def topology_servicer(requests: Requests) -> topology_pb_grpc.TopologyServiceSer
 
         return method
 
-    names = {kind: "".join(word.capitalize() for word in kind.name.split("_")) for kind in ChangeKind}
+    kinds = (kind for kind in ChangeKind if kind is not ChangeKind.DRAIN_CLIENTS)  # Only a drain requests that.
+    names = {kind: "".join(word.capitalize() for word in kind.name.split("_")) for kind in kinds}
     methods = {name: method_of(kind, name) for kind, name in names.items()}
     servicer: topology_pb_grpc.TopologyServiceServicer = type(
         "TopologyServicer", (topology_pb_grpc.TopologyServiceServicer,), methods

@@ -48,6 +48,8 @@ def select_sessions(dialect: Dialect) -> str:
         f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table}"
         # A thread that a statement has started, such as the receiver of acknowledgements, has a user but no ID.
         f" WHERE {prefix}USER IS NOT NULL AND {prefix}ID IS NOT NULL"
+        # MySQL lists the threads of replication with the account that started them.
+        + ("" if dialect.mariadb else " AND NAME NOT REGEXP '^thread/sql/(replica|slave)_'")
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -15,6 +16,7 @@ from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab
+from tests.support.lab.replication import is_replicating
 from tests.support.operator import is_read_only, named_shop, suite_of
 from tests.support.supervised import supervised
 
@@ -200,11 +202,23 @@ async def test_drain_of_a_replica_returns_when_its_pooled_readers_have_left(
             assert not drain.done()
             report.query("SELECT * FROM app.writes")
             report.commit()
-            assert "drained" in await drain
-            assert await sessions() == 0
+            assert re.search(r"drained (\d+) of \1 sessions", await drain)
+            assert (await sessions(), await is_replicating(replica)) == (0, True)
             with pytest.raises(pymysql.OperationalError):
                 pool[0].ping(reconnect=False)
 
         with replica.connect(account=account) as maintenance:
             await operator.run("drain {a}")
             maintenance.ping(reconnect=False)
+
+
+async def test_transaction_that_outlasts_the_drain_of_a_replica_is_closed(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        with closing(fleet["a"].connect(account=fleet.credentials.app)) as forgotten:
+            forgotten.begin()
+            forgotten.query("SELECT * FROM app.writes")
+            assert "by force" in await operator.run("drain {a}", within_s=90)
+            with pytest.raises(pymysql.OperationalError):
+                forgotten.commit()
