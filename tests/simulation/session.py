@@ -498,6 +498,9 @@ class ModelSession(port.Session):
 
     # Clones.
 
+    def auth_plugins(self) -> tuple[()]:
+        return ()
+
     def read_software(self) -> Software:
         return self._look(lambda _: Software())
 

@@ -273,9 +273,15 @@ class PromoteResult(StepResult):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreflightResult(StepResult):
-    """Result of PREFLIGHT: whether a replication account for the old primary is known."""
+    """Result of PREFLIGHT on a replica.
+
+    Attributes:
+        has_account: A replication account for the old primary is known.
+        refused_logins: Which accounts of the old primary could not log in there, with the remedy; empty = none.
+    """
 
     has_account: bool = False
+    refused_logins: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

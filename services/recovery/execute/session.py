@@ -33,6 +33,7 @@ from services.recovery.core.operations import Kill, Operation
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
+from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import MysqlError, ServerTimeout, StatementFailed
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
@@ -536,6 +537,10 @@ class Session(ABC):
     @abstractmethod
     def read_configuration(self, instance: Instance) -> Instance:
         """Read both of these, and the startup options."""
+
+    @abstractmethod
+    def auth_plugins(self) -> tuple[AuthPlugin, ...]:
+        """Return the plugins that its unlocked accounts use."""
 
     @abstractmethod
     def read_software(self) -> Software:

@@ -71,6 +71,7 @@ from services.recovery.execute.steps import (
     keep_read_lock,
 )
 from services.recovery.execute.waiting import polls
+from services.shared.mysql.auth_plugins import missing_plugins, plugin_remedy
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.runtime.clock import monotonic_s
@@ -329,7 +330,25 @@ def preflight(work: AnyWork) -> StepResult:
         return _preflight_primary(work, state)
     channel = channel_from(state, work.command.recovery.failed)
     has_account = channel is not None and work.session.replication_account(channel.name) is not None
-    return PreflightResult(work.number, StepState.DONE, "ready", reading=state, has_account=has_account)
+    refused = _refused_logins(work, state)
+    outcome = refused or "ready"
+    return PreflightResult(
+        work.number, StepState.DONE, outcome, reading=state, has_account=has_account, refused_logins=refused
+    )
+
+
+def _refused_logins(work: AnyWork, replica: Instance) -> str:
+    """Return the accounts whose plugin a replica lacks. Without their passwords, no login of theirs can be tried."""
+    own = work.session.auth_plugins()
+    if all(plugin.active for plugin in own):
+        return ""
+    with work.reader(work.command.recovery.failed) as primary:
+        missing = missing_plugins(own, primary.auth_plugins())
+    return "; ".join(
+        f"{plugin.named_accounts} cannot log in there, because {plugin.name} is not active:"
+        f" {plugin_remedy(plugin.name, replica.version_numbers)}"
+        for plugin in missing
+    )
 
 
 def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:

@@ -16,6 +16,8 @@ NATIVE_PASSWORD: Final = "mysql_native_password"  # noqa: S105
 PLUGIN_NOT_LOADED: Final = 1524
 """The error of a login whose account uses a plugin that is not active."""
 _NAMED: Final = 10
+_LOCAL: Final = frozenset({"auth_socket", "unix_socket"})
+"""Packages install these for the administrator of one host; no other host can use them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,16 +42,21 @@ class AuthPlugin:
         return self.accounts + (f" and {self.account_count - _NAMED} more" if self.account_count > _NAMED else "")
 
 
+HAS_ACTIVE_PLUGIN: Final = (
+    "HEX(LOWER(plugin)) IN"
+    " (SELECT HEX(LOWER(PLUGIN_NAME)) FROM information_schema.plugins WHERE PLUGIN_STATUS = 'ACTIVE')"
+)
+"""A condition on a row of `mysql.user`. It compares bytes: MariaDB's view keeps the collation of its installation."""
+
+
 def select_auth_plugins(dialect: Dialect) -> str:
     """Return the statement for `AuthPlugin.of`."""
     table, is_unlocked = "mysql.user", "account_locked = 'N'"
     if dialect.mariadb:
         table = "mysql.user JOIN mysql.global_priv USING (User, Host)"
         is_unlocked = "Priv NOT REGEXP '\"(account_locked|is_role)\": ?true'"
-    # Names are compared as bytes: MariaDB's view keeps the collation of its installation.
     return (
-        "SELECT CONVERT(plugin USING utf8mb4) AS name, COUNT(*) AS account_count, MAX(HEX(LOWER(plugin)) IN"  # noqa: S608
-        " (SELECT HEX(LOWER(PLUGIN_NAME)) FROM information_schema.plugins WHERE PLUGIN_STATUS = 'ACTIVE')) AS active,"
+        f"SELECT CONVERT(plugin USING utf8mb4) AS name, COUNT(*) AS account_count, MAX({HAS_ACTIVE_PLUGIN}) AS active,"  # noqa: S608
         " SUBSTRING_INDEX(GROUP_CONCAT(CONVERT(User USING utf8mb4), '@', CONVERT(Host USING utf8mb4)"
         f" ORDER BY ASCII(Repl_slave_priv) DESC, User, Host SEPARATOR ', '), ', ', {_NAMED}) AS accounts"
         f" FROM {table} WHERE LENGTH(plugin) > 0 AND {is_unlocked} GROUP BY 1 ORDER BY 1"
@@ -58,7 +65,7 @@ def select_auth_plugins(dialect: Dialect) -> str:
 
 def missing_plugins(own: Iterable[AuthPlugin], of_primary: Iterable[AuthPlugin]) -> list[AuthPlugin]:
     """Return the plugins of a server's accounts that are active on the primary, but not on that server."""
-    needed = {plugin.name for plugin in of_primary if plugin.active}
+    needed = {plugin.name for plugin in of_primary if plugin.active} - _LOCAL
     return [plugin for plugin in own if plugin.name in needed and not plugin.active]
 
 

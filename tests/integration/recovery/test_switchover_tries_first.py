@@ -185,3 +185,20 @@ async def test_prepared_xa_transaction_is_warned_of_and_moves(world: LabWorld) -
     assert "prepared XA transactions (1)" in " ".join(step.outcome for step in (await switch_over(world)).steps)
     await world.fleet["r1"].execute("XA COMMIT 'x'")
     await eventually(partial(has_row, world.fleet["p"], 1), within=10)
+
+
+@pytest.mark.mysql
+async def test_target_that_lacks_the_plugin_of_an_application_is_not_promoted(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1", version="8.4", options_for={"p": ["--mysql-native-password=ON"]})
+    await fleet["r1"].upgrade("8.4", "--mysql-native-password=ON")
+    await fleet["p"].execute("CREATE USER legacy IDENTIFIED WITH mysql_native_password BY 'secret'")
+    await fleet.caught_up()
+    await fleet["r1"].restart()
+    await eventually(partial(is_replicating, fleet["r1"]), within=20)
+    world = await LabWorld.of(fleet)
+    try:
+        refused = await switch_over(world)
+        assert "legacy@% cannot log in there" in refused.error
+        assert await is_writable(fleet["p"])
+    finally:
+        world.executor.stop()

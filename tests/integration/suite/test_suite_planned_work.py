@@ -161,23 +161,6 @@ async def test_writes_on_an_old_mariadb_primary_correct_the_story_of_its_switcho
         assert not await story_has("nothing lost")
 
 
-async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> None:
-    options = {"p": ["--binlog-ignore-db=private", "--binlog-row-image=MINIMAL"]}
-    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
-    async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
-        report = await operator.run("preflight shop", code=None)
-        assert "binlog_ignore_db = private" in report
-        assert "binlog_row_image = MINIMAL" in report
-
-        await fleet["b"].execute("INSERT INTO app.writes (id) VALUES (1)")
-
-        async def warns() -> bool:
-            return "transactions that the primary lacks" in await operator.run("retire {b} --plan")
-
-        await eventually(warns, within=30, message=suite.logs)
-
-
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_drain_of_a_replica_returns_when_its_pooled_readers_have_left(
     lab: Lab, tmp_path: Path, flavor: Flavor

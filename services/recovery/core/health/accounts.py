@@ -13,6 +13,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.health.group import not_ready
 from services.recovery.core.replicate_from import configured_delay
+from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -21,7 +22,7 @@ _ROUNDING_S: Final = 2
 
 
 class ReplicationUser(NamedTuple):
-    """An account that may replicate, and is neither locked nor expired.
+    """An account that may replicate, has an active plugin, and is neither locked nor expired.
 
     Attributes:
         digest: Equal for equal passwords; None: the hash has a salt, so it cannot be compared.
@@ -63,6 +64,7 @@ def select_replication_users(dialect: Dialect) -> str:
         " WHERE COMMAND LIKE 'Binlog Dump%' GROUP BY reader) readers ON reader = HEX(u.User)"
         f" WHERE (CAST(Repl_slave_priv AS BINARY) = 'Y' OR {has_role})"
         f" AND CAST(password_expired AS BINARY) = 'N' AND {is_unlocked}"
+        f" AND (LENGTH(plugin) = 0 OR {HAS_ACTIVE_PLUGIN})"
     )
 
 
@@ -108,7 +110,8 @@ def _changed_since_login(user: ReplicationUser) -> bool:
 
 
 def _unusable(name: str, server: InstanceKey, remedy: str) -> Condition:
-    evidence = f"replicas could not log in to {server}: account {name} is missing, locked, expired or not privileged"
+    cause = "is missing, locked, expired or not privileged, or its plugin is not active"
+    evidence = f"replicas could not log in to {server}: account {name} {cause}"
     return not_ready("replication-account-unusable", evidence, remedy, server)
 
 

@@ -793,12 +793,14 @@ def _lacks(session: SqlSession, names: str, table: str = "") -> str:
     return f"recovery's account lacks {missing} on {session.key}: run `GRANT {names} ON {table or '*.*'} TO {grantee}`"
 
 
+def auth_plugins(session: SqlSession) -> tuple[AuthPlugin, ...]:
+    return tuple(map(AuthPlugin.of, session.query(select_auth_plugins(session.dialect))[0]))
+
+
 def read_software(session: SqlSession) -> Software:
-    dialect = session.dialect
-    statements = filter(None, (select_auth_plugins(dialect), "SHOW GLOBAL VARIABLES", select_options(dialect)))
-    plugins, variables, *options = session.query(*statements)
+    variables, *options = session.query(*filter(None, ("SHOW GLOBAL VARIABLES", select_options(session.dialect))))
     return Software(
-        tuple(map(AuthPlugin.of, plugins)),
+        auth_plugins(session),
         {str(row["Variable_name"]).lower(): str(row["Value"]) for row in variables},
         frozenset(str(row["name"]).lower() for rows in options for row in rows),
     )
