@@ -167,7 +167,8 @@ def test_writable_co_primary_allows_no_other_promotion() -> None:
     pair = situation(CO_PRIMARY, WRITABLE)
     assert not why_second_writer(possible_writers(pair, None))
     assert why_second_writer(possible_writers(pair, A))
-    for no_pair in (situation(WRITABLE), situation(CO_PRIMARY, PROMOTED)):
+    demoted = situation(CO_PRIMARY, WRITABLE, steps=[Step(1, StepKind.DEMOTE, P)])
+    for no_pair in (situation(WRITABLE), situation(CO_PRIMARY, PROMOTED), demoted):
         assert why_second_writer(possible_writers(no_pair, None))
 
 
