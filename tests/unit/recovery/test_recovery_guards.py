@@ -25,7 +25,7 @@ from services.recovery.core.safety.single_writer import Waiver, possible_writers
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import Durability, LossRule
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState, Upstream
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -312,6 +312,65 @@ DONORS: dict[str, tuple[dict[str, Any], dict[str, Any], dict[str, Any], bool]] =
 def test_donor(donor: dict[str, Any], candidate: dict[str, Any], facts: dict[str, Any], hands_over: bool) -> None:
     fleet = situation(replica("b", 110, executed=105, **donor), **facts)
     assert str(donation(fleet, replica("a", **candidate), B) or "") == (f"{uuid(1)}:101-105" if hands_over else "")
+
+
+IMPORTS = {"policy": PlanningPolicy(upstreams=(Upstream(replica("p", source=key("x")).channels[0]),))}
+WITH_IMPORT = {"executed_gtid_set": f"{gtids(100)},{THIRD}"}
+FILTERED, DETACHED = replica("a", settings=FILTERS), replica("b", channels=())
+ORIGINALS: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
+    "a replaced primary": ([FILTERED, DETACHED], REPLACED, True),
+    "no filters": ([replica("a"), DETACHED], REPLACED, False),
+    "an operator has asked": ([FILTERED, DETACHED], {**REPLACED, "automatic": False}, False),
+    "it was never the primary": ([FILTERED, DETACHED], {}, False),
+    "it does not respond": ([FILTERED, silent(DETACHED)], REPLACED, False),
+    "it has rejoined": ([FILTERED, replica("b")], REPLACED, False),
+    "it has less": ([FILTERED, replica("b", 90, channels=())], REPLACED, False),
+    "it lacks only imports": ([replace(FILTERED, **WITH_IMPORT), DETACHED], REPLACED | IMPORTS, True),
+    "the primary was set back": ([FILTERED, RUNNING], {"recorded_position": gtids(110)}, True),
+    "the primary has lost nothing": ([FILTERED, RUNNING], {"recorded_position": gtids(100)}, False),
+}
+
+
+@pytest.mark.parametrize(("servers", "facts", "objects"), ORIGINALS.values(), ids=ORIGINALS)
+def test_replica_with_filters_is_not_promoted_beside_a_server_with_all_rows(
+    servers: list[Instance], facts: dict[str, Any], objects: bool
+) -> None:
+    cluster = situation(*servers, **{"automatic": True, **facts})
+    assert bool(why_abandons(cluster, servers[0], Loss(LossState.UNKNOWN))) is objects
+    assert not why_abandons(cluster, servers[0]), "only a promotion is judged by this"
+
+
+EMPTY = primary(reading=READ, server_uuid=uuid(8), executed_gtid_set="")
+INHERITED = replica("b", executed_gtid_set=THIRD, channels=())
+IMPORTING = primary(reading=READ, **WITH_IMPORT)
+RESTORED = with_log(FOLLOWING, "0-1-100", "0-1-100", "0-1-90")
+BY_RECORD: dict[str, tuple[InstanceKey, list[Instance], dict[str, Any], str]] = {
+    "the primary has a new UUID": (A, [EMPTY, replica("b", 110, channels=())], {"failed_uuid": uuid(1)}, MORE),
+    "the primary had inherited them": (A, [INHERITED], {"recorded_position": THIRD}, THIRD),
+    "the primary never had them": (A, [INHERITED], {"recorded_position": gtids(100)}, ""),
+    "the position in the record is unreadable": (A, [INHERITED], {"recorded_position": "…"}, ""),
+    "a holder has another flavor": (A, [mariadb_replica("b", 110)], {"recorded_position": THIRD, **IMPORTS}, ""),
+    "a holder has an unknown position": (A, [replica("b", flavor=None)], {"recorded_position": THIRD}, ""),
+    "the primary has imported more": (A, [IMPORTING], IMPORTS, ""),
+    "a replica has imported more": (A, [replica("b", **WITH_IMPORT)], IMPORTS, THIRD),
+    "the primary will import them": (P, [RUNNING, replica("b", **WITH_IMPORT)], IMPORTS, ""),
+    "a restored channel has skipped them": (P, [RESTORED, mariadb_replica("a")], {}, "0-1-91-100"),
+    "a primary without a channel skips nothing": (P, [replace(RESTORED, channels=()), mariadb_replica("a")], {}, ""),
+    "its log is unknown": (P, [replace(RESTORED, mariadb_gtid_state=None), mariadb_replica("a")], {}, ""),
+    "a replica counts by its position": (A, [RESTORED, with_log(mariadb_replica("a"), "0-1-100", "", "")], {}, ""),
+}
+
+
+@pytest.mark.parametrize(("target", "servers", "facts", "expected"), BY_RECORD.values(), ids=BY_RECORD)
+def test_abandoned_transactions_after_a_restart_or_with_an_import(
+    target: InstanceKey, servers: list[Instance], facts: dict[str, Any], expected: str
+) -> None:
+    cluster = situation(*servers, **facts)
+    assert ",".join(map(str, abandoned(cluster, cluster.snapshot.instances[target]).values())) == expected
+
+
+def test_imported_transactions_count_on_request() -> None:
+    assert str(abandoned(situation(IMPORTING, **IMPORTS), replica("a"), with_imports=True)[P]) == THIRD
 
 
 def at(name: str, read: int | None, applied: int = 4) -> Instance:
