@@ -28,6 +28,9 @@ _EQUIVALENT: Final = (
     "without `not without(executed(donor) or has, has)`",
     "without `has is None`",
     "without `has`",
+    "`had` is True",
+    "without `lacking`",
+    "without `kept`",
 )
 """Mutations that change no result: of shortcuts for speed, and of checks for the type checker."""
 

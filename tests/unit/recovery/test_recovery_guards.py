@@ -322,6 +322,7 @@ ORIGINALS: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "no filters": ([replica("a"), DETACHED], REPLACED, False),
     "an operator has asked": ([FILTERED, DETACHED], {**REPLACED, "automatic": False}, False),
     "it was never the primary": ([FILTERED, DETACHED], {}, False),
+    "the cluster has no record": ([FILTERED, DETACHED], {"former_primaries": None}, False),
     "it does not respond": ([FILTERED, silent(DETACHED)], REPLACED, False),
     "it has rejoined": ([FILTERED, replica("b")], REPLACED, False),
     "it has less": ([FILTERED, replica("b", 90, channels=())], REPLACED, False),
@@ -356,6 +357,7 @@ BY_RECORD: dict[str, tuple[InstanceKey, list[Instance], dict[str, Any], str]] = 
     "the primary will import them": (P, [RUNNING, replica("b", **WITH_IMPORT)], IMPORTS, ""),
     "a restored channel has skipped them": (P, [RESTORED, mariadb_replica("a")], {}, "0-1-91-100"),
     "a primary without a channel skips nothing": (P, [replace(RESTORED, channels=()), mariadb_replica("a")], {}, ""),
+    "it counts by its position": (P, [with_log(mariadb_primary(), "0-1-100", "", ""), mariadb_replica("a")], {}, ""),
     "its log is unknown": (P, [replace(RESTORED, mariadb_gtid_state=None), mariadb_replica("a")], {}, ""),
     "a replica counts by its position": (A, [RESTORED, with_log(mariadb_replica("a"), "0-1-100", "", "")], {}, ""),
 }
