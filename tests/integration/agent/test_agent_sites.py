@@ -85,6 +85,25 @@ async def test_a_virtual_ip_follows_the_directory_and_a_gate_holds_a_restarted_p
         await eventually(is_reported, within=40)
 
 
+async def test_a_switchover_is_refused_until_the_virtual_ip_can_move_and_ends_when_it_has() -> None:
+    async with deploy(LAYOUT) as sites:
+        first = await sites.primary()
+        target = next(server for server in sites.servers if server is not first)
+        await sites.run_agents([server for server in sites.servers if server is not target])
+        switchover = f"switchover {CLUSTER} --to {target.endpoint}"
+
+        async def is_refused() -> bool:
+            done = await sites.command(f"{switchover} --plan")
+            return done.code == 1 and "would not move" in " ".join(done.out.split())
+
+        await eventually(is_refused, within=40)
+        await sites.run_agents(sites.servers)
+        await sites.require(f"{switchover} --plan")
+        done = await sites.command(switchover)
+        assert (done.code, "all known routers have" in done.out + done.err) == (0, True), done
+        assert await reaches(sites, VIRTUAL_IPS[0], target)
+
+
 async def test_a_gate_holds_privileged_clients_until_a_read_only_former_primary_is_fenced() -> None:
     layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
     async with deploy(layout) as sites:

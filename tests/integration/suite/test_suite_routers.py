@@ -145,17 +145,22 @@ async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdo
 
 
 @pytest.mark.mysql
-async def test_proxysql_or_store_that_cannot_be_updated_prevents_a_switchover(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1")
+async def test_hook_proxysql_or_store_that_would_fail_prevents_a_switchover(lab: Lab, tmp_path: Path) -> None:
+    fleet, hook = await lab.deploy("p -> r1"), tmp_path / "update-dns"
     async with StoreServer(next(kind for kind in KINDS if kind.name == "etcd"), tmp_path) as etcd:
         with proxysql_stand_in() as proxysql:
             settings = {
+                "PRIMACY_RECOVERY_HOOKS": json.dumps(
+                    {"post_take_primary": [{"name": "dns", "exec": {"argv": [str(hook)]}}]}
+                ),
                 "PRIMACY_RECOVERY_KEY_VALUE_STORES": json.dumps([etcd.address]),
                 "PRIMACY_RECOVERY_PROXYSQL_SERVERS": f"127.0.0.1:{proxysql.port}",
                 "PRIMACY_RECOVERY_PROXYSQL_HOSTGROUPS": json.dumps(["shop=10"]),
             }
             async with _suite(fleet, tmp_path, 1, **settings) as suite:
                 operator = await named_shop(suite, fleet)
+                assert "is missing or not executable" in await _output(operator, "switchover shop", code=1)
+                hook.symlink_to("/bin/true")
                 assert f"all known routers have {fleet['r1'].endpoint}" in await _output(operator, "switchover shop", 0)
 
                 proxysql.broken = True
