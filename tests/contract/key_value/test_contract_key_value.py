@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from google.protobuf.duration_pb2 import Duration
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.core.key_value_entries import StoreAddress, StoredEntries, Write, announcements
@@ -64,7 +65,7 @@ async def test_check_before_a_switchover_writes_without_changing_a_value(store: 
     await publisher.publish("c1")
     before = await store.read("mysql/checked")
 
-    request = CheckRoutersRequest(cluster_id="c1", epoch=1, server="db2:3306", wait=timedelta(seconds=30))
+    request = CheckRoutersRequest(cluster_id="c1", epoch=1, server="db2:3306", wait=Duration(seconds=30))
     (report,) = await publisher.check(request)
 
     after = await store.read("mysql/checked")
