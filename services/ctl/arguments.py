@@ -38,7 +38,8 @@ ExpectEpochOption = Annotated[
     typer.Option(min=0, metavar="N", help="Refuse if the cluster has another epoch; default: the one at the start."),
 ]
 ForceOption = Annotated[
-    bool, typer.Option("--force", help="Replace the primary even if a router would not follow, and writes would fail.")
+    bool,
+    typer.Option("--force", help="Replace the primary even if routers or replicas would not follow, and writes fail."),
 ]
 SkipHooksOption = Annotated[bool, typer.Option("--skip-hooks", help="Skip all hooks except fencing hooks.")]
 

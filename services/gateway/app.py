@@ -156,7 +156,9 @@ class Gateway:
         else:
             check = json_format.Parse(await read_body(receive), CheckRoutersRequest())
             wait_s = check.wait.ToTimedelta().total_seconds()
-            reports = await known.check(check.cluster_id, check.epoch, plain(check.server), wait_s)
+            reports = await known.check(
+                check.cluster_id, check.epoch, plain(check.server), wait_s, draining=check.draining
+            )
         return Response.of_json(json_format.MessageToDict(CheckRoutersResponse(routers=reports)))
 
     def _reader(self, shown: CallerCredentials) -> Caller | None:

@@ -42,6 +42,8 @@ class Directory(Protocol):
 
     def primary_of(self, cluster: str) -> PublishedPrimary | None: ...
 
+    def drain_left_s(self, primary: PublishedPrimary) -> float: ...
+
     def notify_change(self) -> None: ...
 
 
@@ -182,12 +184,25 @@ class Routers:
                     reports.append(report)
         return reports
 
-    async def check(self, cluster_id: str, epoch: int, server: str, within_s: float) -> list[RouterReport]:
-        """Ask the routers of a cluster about a server; return nothing if this gateway does not learn the epoch."""
+    async def check(
+        self, cluster_id: str, epoch: int, server: str, within_s: float, *, draining: bool = False
+    ) -> list[RouterReport]:
+        """Ask the routers of a cluster about a server; return nothing if this gateway does not learn the epoch.
+
+        Args:
+            draining: It must also learn of a drain first. A stream sends the routes before the question.
+        """
+
+        def is_current() -> bool:
+            primary = self._directory.primary_of(cluster_id)
+            if primary is None or primary.epoch < epoch:
+                return False
+            return not draining or self._directory.drain_left_s(primary) > 0
+
         deadline_s = asyncio.get_running_loop().time() + within_s
         try:
             async with asyncio.timeout_at(deadline_s):
-                while (primary := self._directory.primary_of(cluster_id)) is None or primary.epoch < epoch:
+                while not is_current():
                     await self._directory.next_change.wait()
         except TimeoutError:
             return []

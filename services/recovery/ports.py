@@ -201,6 +201,9 @@ class Routers(Protocol):
     ) -> list[Condition]:
         """Ask them now; return why applications would have no writer after a switchover with these hooks."""
 
+    async def await_holding(self, cluster_id: str, primary: InstanceKey) -> None:
+        """Wait a short time until HAProxies have confirmed the announced drain of a primary."""
+
 
 @dataclass(frozen=True, slots=True)
 class SideEffectHandlers:

@@ -253,13 +253,12 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         given = convert_requests.fields_from_request(request, "cluster")
         cluster, terms = request.cluster, convert_requests.terms_from_request(request)
         expected = convert_requests.precondition_from_request(request)
-        force = isinstance(request, pb.StartSwitchoverRequest) and request.force
         if request.validate_only:
-            planned = await self._app.requests.plan_on(cluster, kind, terms, expected, force=force)
+            planned = await self._app.requests.plan_on(cluster, kind, terms, expected)
             return {"plan": convert.plan_to_proto(planned)}
         with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
             recovery, plan = await self._app.requests.start_on(
-                cluster, kind, terms, given["request_id"], given["owner"], expected, force=force
+                cluster, kind, terms, given["request_id"], given["owner"], expected
             )
         return {
             "recovery": convert.recovery_to_proto(recovery),

@@ -36,6 +36,8 @@ from services.shared.topology.key import InstanceKey
 _AFTER_REQUEST: Final = timedelta(seconds=5)
 _AFTER_FAILURE: Final = timedelta(seconds=1)
 """Routers often fail together with a primary, and the last hooks of a failover wait for this step."""
+_BEFORE_DRAIN: Final = timedelta(seconds=2)
+"""Other routers hold their connections meanwhile."""
 _TRANSPORT_S: Final = 1.0
 """What a call may take beyond the wait for routers."""
 _FORGET_S: Final = 3.0
@@ -92,6 +94,16 @@ class RouterChecks:
             return StepResult(command.step.number, StepState.FAILED, error=error)
         return StepResult(command.step.number, StepState.DONE, f"all known routers have {recovery.successor}")
 
+    async def await_holding(self, cluster_id: str, primary: InstanceKey) -> None:
+        record = self._node().state.primaries.get(cluster_id)
+        if record is None or not self.exist(cluster_id):
+            return
+        request = _request(cluster_id, record.epoch, primary, _BEFORE_DRAIN, draining=True)
+        here = (await self.check_here(request)).routers
+        holding = {router.name for router in here if router.state == pb.RouterReport.STATE_FOLLOWING}
+        if not holding.issuperset(self._group().haproxies):  # Usually each of them reads every gateway.
+            await self._ask_peers(request)
+
     async def _await_addresses(self, cluster_id: str, primary: InstanceKey, within: timedelta) -> list[Condition]:
         # Agents report once a second.
         deadline_s = monotonic_s() + within.total_seconds() + _TRANSPORT_S
@@ -110,14 +122,19 @@ class RouterChecks:
         self, cluster_id: str, epoch: int, server: InstanceKey, within: timedelta
     ) -> list[pb.RouterReport]:
         """Return the answers of all nodes. While none knows a router, only this one is asked."""
-        group = self._group()
-        request = pb.CheckRoutersRequest(
-            cluster_id=cluster_id, epoch=epoch, server=str(server), wait=duration_to_proto(within)
-        )
-        timeout_s = within.total_seconds() + _TRANSPORT_S
+        group, request = self._group(), _request(cluster_id, epoch, server, within)
+        here, of_peers = await asyncio.gather(self.check_here(request), self._ask_peers(request))
+        responses = [here, *of_peers]
+        answers = [router for response in responses for router in response.routers]
+        if all(response.gateway_down for response in responses):
+            answers += (pb.RouterReport(name=name, state=pb.RouterReport.STATE_SILENT) for name in group.haproxies)
+        (self._answered.add if answers else self._answered.discard)(cluster_id)
+        return answers
+
+    async def _ask_peers(self, request: pb.CheckRoutersRequest) -> list[pb.CheckRoutersResponse]:
+        group, timeout_s = self._group(), request.wait.ToTimedelta().total_seconds() + _TRANSPORT_S
         peers = group.responding_peers() if group.knows_routers else []
-        calls = [asyncio.ensure_future(self.check_here(request))]
-        calls += [asyncio.ensure_future(peer.CheckRouters(request, timeout=timeout_s)) for peer in peers]
+        calls = [asyncio.ensure_future(peer.CheckRouters(request, timeout=timeout_s)) for peer in peers]
         responses: list[pb.CheckRoutersResponse] = []
         for response in await asyncio.gather(*calls, return_exceptions=True):
             if isinstance(response, pb.CheckRoutersResponse):
@@ -125,16 +142,13 @@ class RouterChecks:
             elif not isinstance(response, grpc.aio.AioRpcError):
                 raise response
         end_if_cancelled()
-        answers = [router for response in responses for router in response.routers]
-        if all(response.gateway_down for response in responses):
-            answers += (pb.RouterReport(name=name, state=pb.RouterReport.STATE_SILENT) for name in group.haproxies)
-        (self._answered.add if answers else self._answered.discard)(cluster_id)
-        return answers
+        return responses
 
     async def check_here(self, request: pb.CheckRoutersRequest) -> pb.CheckRoutersResponse:
         """Return what the routers of this node answer."""
+        publishers = () if request.draining else self._publishers
         haproxies, *published = await asyncio.gather(
-            self._gateway.check(request), *(publisher.check(request) for publisher in self._publishers)
+            self._gateway.check(request), *(publisher.check(request) for publisher in publishers)
         )
         routers = [router for reports in (haproxies, *published) for router in reports or ()]
         return pb.CheckRoutersResponse(routers=routers, gateway_down=haproxies is None)
@@ -162,3 +176,10 @@ class RouterChecks:
         if was_known := await self._gateway.forget(name):
             self._group().drop_router(name)
         return was_known
+
+
+def _request(
+    cluster_id: str, epoch: int, server: InstanceKey, within: timedelta, *, draining: bool = False
+) -> pb.CheckRoutersRequest:
+    wait = duration_to_proto(within)
+    return pb.CheckRoutersRequest(cluster_id=cluster_id, epoch=epoch, server=str(server), wait=wait, draining=draining)

@@ -54,6 +54,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _AGAIN_S: Final = 0.5
+_WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
 """A site may have hundreds of primaries, and each switchover is slower while others run."""
 
@@ -273,10 +274,10 @@ class PlannedWorkRequests:
             return f"{key} is not a primary"
         if obstacle := self._node.policies.why_not_reconciled(server):
             return f"{key} stays the primary: {obstacle}"
-        terms, kind = Terms(choose_successor=True, reason="the server is being stopped"), RecoveryKind.SWITCHOVER
+        terms = Terms(choose_successor=True, reason="the server is being stopped", force=True, kill_long_writes=True)
         try:
             await self._app.requests.start_on(
-                record.cluster_id, kind, terms, request_id, owner, Precondition(record.epoch), force=True
+                record.cluster_id, RecoveryKind.SWITCHOVER, terms, request_id, owner, Precondition(record.epoch)
             )
         except (PlanRefused, ObserveOnly) as refusal:
             return f"{key} stays the primary: {refusal}"
@@ -384,13 +385,12 @@ class PlannedWorkRequests:
             if isinstance(move, Copy):
                 await requests.start_rebuild(entry.endpoint, record.cluster_id, entry.recovery_id, entry.owner, epoch)
                 return [f"the copy to {entry.endpoint} has started: recovery {entry.recovery_id}"]
-            terms, kind = Terms(move.successor, reason=entry.reason), RecoveryKind.SWITCHOVER
+            terms = Terms(move.successor, reason=entry.reason, wait_for_writes=_WAIT_FOR_WRITES, force=move.force)
+            kind = RecoveryKind.SWITCHOVER
             async with self._starting:
                 if sum(other.recovery.kind is kind for other in self._state.open_records()) >= _SWITCHOVERS_AT_ONCE:
                     raise RecoveryOpen(record.cluster_id, "of another cluster")
-                await requests.start_on(
-                    record.cluster_id, kind, terms, entry.recovery_id, entry.owner, epoch, force=move.force
-                )
+                await requests.start_on(record.cluster_id, kind, terms, entry.recovery_id, entry.owner, epoch)
         except PlanRefused as refusal:
             await self.update(record.cluster_id, lambda work: work.without_drained(entry.endpoint))
             raise WorkRefused(str(refusal)) from None

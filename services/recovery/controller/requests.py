@@ -127,22 +127,19 @@ class Requests:
         request_id: str,
         owner: str,
         expected: Precondition = UNCONDITIONAL,
-        *,
-        force: bool = False,
     ) -> tuple[Recovery, Plan | None]:
         """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
 
         Args:
             cluster: Id or exact alias.
             request_id: UUID; a repeated one returns the recovery it started first. Empty: one is made.
-            force: Start a switchover even if applications would have no writer afterwards.
         """
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known, None
         self._node.require_may_act()
         cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
         epoch = self._require_epoch(cluster, expected.epoch)
-        planned = await self.plan_on(cluster, kind, terms, expected, force=force)
+        planned = await self.plan_on(cluster, kind, terms, expected)
         if planned.refusal is not None or planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
@@ -159,13 +156,7 @@ class Requests:
         return await self._start(recovery, epoch), planned
 
     async def plan_on(
-        self,
-        cluster: str,
-        kind: RecoveryKind,
-        terms: Terms,
-        expected: Precondition = UNCONDITIONAL,
-        *,
-        force: bool = False,
+        self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
     ) -> Plan:
         """Return the plan that `start_on` would use; changes nothing."""
         cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
@@ -184,18 +175,18 @@ class Requests:
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
         planned = self._dry_run(situation, terms)
         if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
-            planned = await self._with_writer(situation, terms, planned, force=force)
+            planned = await self._with_writer(situation, terms, planned)
         warnings = (planned.warning, unbound_warning(primary.key, clients))
         return replace(planned, warning="; ".join(filter(None, warnings)))
 
-    async def _with_writer(self, situation: Situation, terms: Terms, planned: Plan, *, force: bool) -> Plan:
+    async def _with_writer(self, situation: Situation, terms: Terms, planned: Plan) -> Plan:
         """Return a switchover after which applications have a writer, or a refusal.
 
         Every planned promotion passes this check. If the request names no replica, the best one that the routers
         reach is promoted.
         """
         assert planned.successor is not None
-        within = _FORCED_CHECK if force else _CHECK
+        within = _FORCED_CHECK if terms.force else _CHECK
         problems = await self._obstacles(situation, terms, planned.successor, within)
         if not problems:
             return planned
@@ -207,7 +198,7 @@ class Requests:
             for other, obstacles in zip(possible.values(), answers, strict=True):
                 if not obstacles:
                     return replace(other, warning=f"{planned.successor} is passed over: {problems[0].evidence}")
-        if force:
+        if terms.force:
             return replace(planned, warning=f"applications may be unable to write afterwards: {_evidence(problems)}")
         return refused(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
 

@@ -39,6 +39,7 @@ from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.operations import WaitForClients
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
@@ -423,6 +424,9 @@ class RecoveryRunner:
             return await rescue(command, guard, self._node.agents, self._node.executor)
         if isinstance(command, FreezeCommand):
             return await self._freeze(command, guard)
+        if step.operations_of(WaitForClients):
+            # A pool would replace its closed sessions through a router that does not hold connections yet.
+            await self._node.side_effects.routers.await_holding(recovery.cluster_id, recovery.failed)
         result = await self._objection(step) or await self._node.executor.execute(command, guard)
         if isinstance(command, FenceCommand):
             result = await complete_fence(command, result, guard, self._node.agents)

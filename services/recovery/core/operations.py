@@ -873,7 +873,13 @@ class WaitForClients(Wait, frozen=True):
 
 
 class WaitForLongWrites(Wait, frozen=True):
-    """Waits until a primary has no write that would delay a block, or that a kill would cost much work."""
+    """Waits until a primary has no write that would delay a block, or that a kill would cost much work.
+
+    Attributes:
+        kills: Their sessions are killed, so that only their rollback is waited for.
+    """
+
+    kills: bool = False
 
     @property
     def goal(self) -> str:

@@ -13,12 +13,12 @@ long write alone: it waits for it while the server is writable, or gives up.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from datetime import timedelta
 from itertools import chain, repeat
 from typing import Final
 
-from services.recovery.core.operations import KillEach, KillIdle
+from services.recovery.core.operations import KillEach, KillIdle, WaitForLongWrites
 from services.recovery.execute.session import MAY_NOT_KILL, NO_SUCH_SESSION, ApplicationSession, OpenWrite
 from services.recovery.execute.steps import AnyWork, describe
 from services.recovery.execute.waiting import polls
@@ -26,7 +26,7 @@ from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s, sleep
 
 _QUIET_S: Final = (0.02, 0.01, 0.01, 0.005, 0.005, 0.002)
-"""The time of each round; the last is repeated. The first also lets the announcement reach the routers."""
+"""The time of each round; the last is repeated. The first also lets the announcement reach the clients."""
 _QUIET_AFTER_PING_S: Final = 0.3
 """A pool pings at a checkout, and a statement follows as soon as its thread runs; it also pings idle connections."""
 _HURRY_S: Final = 2.0
@@ -37,8 +37,6 @@ _MOST_KILLS: Final = 200
 _KILLS_BOUND: Final = timedelta(seconds=1)
 _MOST_ROWS_TO_UNDO: Final = 10_000
 """InnoDB rolls back about 100,000 rows a second, and a tenth of that on a busy host."""
-_SETTLED: Final = timedelta(seconds=1)
-"""A write that is younger will probably end during the drain."""
 
 
 def drain_clients(work: AnyWork, timeout: timedelta) -> str:
@@ -53,7 +51,7 @@ def drain_clients(work: AnyWork, timeout: timedelta) -> str:
 
     def may_close(session: ApplicationSession) -> bool:
         quiet_s = monotonic_s() - first_seen_s.setdefault((session.id, session.activity), monotonic_s())
-        is_checked_out = session.has_pinged and session.age <= _SETTLED and quiet_s < _QUIET_AFTER_PING_S
+        is_checked_out = session.has_pinged and session.age.total_seconds() <= 1 and quiet_s < _QUIET_AFTER_PING_S
         return not (session.is_busy or session.closes_itself or is_checked_out)
 
     try:
@@ -88,13 +86,9 @@ def close_sessions(work: AnyWork) -> int:
     """Kill all sessions of applications, whatever they do; return their number. Discovery keeps its own."""
     reader = work.credentials.reader_user
     sessions = [client.id for client in work.clients() if client.is_application and client.user != reader]
-    kill_each(work, sessions)
+    for first in range(0, len(sessions), _MOST_KILLS):
+        _kill(work, KillEach(tuple(sessions[first : first + _MOST_KILLS])))
     return len(sessions)
-
-
-def kill_each(work: AnyWork, connection_ids: Sequence[int]) -> None:
-    for first in range(0, len(connection_ids), _MOST_KILLS):
-        _kill(work, KillEach(tuple(connection_ids[first : first + _MOST_KILLS])))
 
 
 def _kill(work: AnyWork, kill: KillIdle | KillEach) -> None:
@@ -105,31 +99,28 @@ def _kill(work: AnyWork, kill: KillIdle | KillEach) -> None:
             raise
 
 
-def await_long_writes(work: AnyWork, timeout: timedelta) -> str:
-    """Wait for a moment without a long write, while all writes go on; return the one that remains, or nothing.
+def await_long_writes(work: AnyWork, wait: WaitForLongWrites) -> OpenWrite | None:
+    """Wait for a moment without a long write, while all writes go on; return the one that remains.
 
     Raises:
         GivenUp, LeaseLost: The wait was interrupted.
         MysqlError: The server did not respond.
     """
-    obstacle = ""
-    for _ in polls(timeout):
+    obstacle = None
+    for _ in polls(wait.timeout):
         work.guard.wait_on()
-        writes = [write for write in work.session.open_writes() if write.age >= _SETTLED]
-        old = (_described(write) for write in writes if write.age >= work.limits.long_transaction)
-        if not (obstacle := why_not_killable(writes) or next(old, "")):
+        writes = work.session.open_writes()
+        old = (write for write in writes if write.age >= work.limits.long_transaction)
+        if (obstacle := costly_write(writes) or next(old, None)) is None:
             break
         work.session.progress = f"waiting, while other writes go on: {obstacle}"
+        if wait.kills:
+            _kill(work, KillEach((obstacle.id,)))
     return obstacle
 
 
-def why_not_killable(writes: Iterable[OpenWrite]) -> str:
-    """Return the write that cannot be undone at all, or not at once; empty if all of them can."""
+def costly_write(writes: Iterable[OpenWrite]) -> OpenWrite | None:
+    """Return a write that cannot be undone, or the largest if all of them cannot be undone at once."""
     by_size = sorted(writes, key=lambda write: (write.is_transactional, -write.row_count))
     is_costly = sum(write.row_count for write in by_size) > _MOST_ROWS_TO_UNDO
-    return _described(by_size[0]) if by_size and (is_costly or not by_size[0].is_transactional) else ""
-
-
-def _described(write: OpenWrite) -> str:
-    what = f"without a commit (rows: {write.row_count})" if write.is_transactional else "in one statement"
-    return f"session {write.id} has been changing data for {write.age.total_seconds():.0f} s {what}"
+    return by_size[0] if by_size and (is_costly or not by_size[0].is_transactional) else None

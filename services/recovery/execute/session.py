@@ -134,6 +134,10 @@ class OpenWrite(NamedTuple):
     row_count: int = 0
     is_transactional: bool = True
 
+    def __str__(self) -> str:
+        how = f"without a commit (rows: {self.row_count})" if self.is_transactional else "in one statement"
+        return f"session {self.id} has been changing data for {self.age.total_seconds():.0f} s {how}"
+
 
 class Applier(NamedTuple):
     """MySQL: the coordinator of a parallel applier that waits for the rest of a transaction.

@@ -37,6 +37,7 @@ from services.recovery.core.commands import (
     StepResult,
 )
 from services.recovery.core.model.errors import GivenUp
+from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
@@ -54,11 +55,11 @@ from services.recovery.core.operations import (
 from services.recovery.core.positions import by_position, channel_from
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.execute.applier import catch_up_by_position, reaches
-from services.recovery.execute.client_drain import await_long_writes, close_sessions, drain_clients, why_not_killable
+from services.recovery.execute.client_drain import await_long_writes, close_sessions, costly_write, drain_clients
 from services.recovery.execute.fence import WATCH, fence, force_read_only, how_read_only, judged, pending_fences
 from services.recovery.execute.interpreter import copied_channel, interpret
 from services.recovery.execute.replicas import await_connected, repoint, set_replica_side
-from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, OpenWrite, Session
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -316,7 +317,6 @@ def _still_writing(work: AnyWork) -> tuple[str, ...]:
 
 _LAST_CHECK: Final = timedelta(seconds=2)
 """Longest wait for the target to keep up again right before writes are blocked; covered by the hold of BLOCK."""
-_LEFT_ALONE: Final = ", and was left alone: wait for it with `--wait-for-writes 5m`, or kill it"
 
 
 def preflight(work: AnyWork) -> StepResult:
@@ -361,10 +361,18 @@ def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
 
 
 def await_writes(work: AnyWork) -> StepResult:
-    """Wait until a primary has no long write; changes nothing."""
+    """Wait until a primary has no long write."""
     (wait,) = work.command.step.operations_of(WaitForLongWrites)
-    obstacle = await_long_writes(work, wait.timeout)
-    return work.failed(f"{obstacle}{_LEFT_ALONE}") if obstacle else work.done(wait.goal)
+    obstacle = await_long_writes(work, wait)
+    return work.failed(_left_alone(work, obstacle)) if obstacle else work.done(wait.goal)
+
+
+def _left_alone(work: AnyWork, write: OpenWrite) -> str:
+    terms = work.command.recovery.terms or Terms()
+    if terms.kill_long_writes:
+        return f"{write}, and its rollback takes too long"
+    remedy = "repeat this when it has ended" if terms.wait_for_writes else "wait for it with `--wait-for-writes 5m`"
+    return f"{write}, and was left alone: {remedy}, or kill it"
 
 
 def block(work: AnyWork) -> StepResult:
@@ -387,8 +395,8 @@ def block(work: AnyWork) -> StepResult:
         drained = [drain_clients(work, wait.timeout) for wait in waits]
     except GivenUp as given_up:
         return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
-    if not state.read_only and (obstacle := why_not_killable(work.session.open_writes())):
-        return StepResult(work.number, StepState.SKIPPED, f"{obstacle}{_LEFT_ALONE}")
+    if not state.read_only and (obstacle := costly_write(work.session.open_writes())):
+        return StepResult(work.number, StepState.SKIPPED, _left_alone(work, obstacle))
     began = monotonic_s()
     if mariadb:
         block_every_account(work)

@@ -59,7 +59,13 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
         return terms
     starts = request.start_replication or not request.HasField("start_replication")
     wait = _catch_up(request.wait_for_writes, "wait_for_writes") if request.HasField("wait_for_writes") else None
-    return replace(terms, choose_successor=request.choose_successor, start_replication=starts, wait_for_writes=wait)
+    return replace(
+        terms,
+        choose_successor=request.choose_successor,
+        start_replication=starts,
+        wait_for_writes=wait,
+        force=request.force,
+    )
 
 
 def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartRebuildRequest) -> Precondition:

@@ -5,8 +5,9 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 from services.shared.mysql.dialect import Dialect, literal
@@ -31,6 +32,9 @@ _TRANSACTION: Final = re.compile(
     r"^---TRANSACTION [^\n]*ACTIVE[^\n]*\n(?:[^-][^\n]*\n){0,4}?(?:MySQL|MariaDB) thread id (\d+)", re.MULTILINE
 )
 _TRUNCATED: Final = "... truncated..."
+_MOST_SCANS: Final = 32
+"""On a busy host, a session can begin a transaction while others are killed, so each is checked right before its own
+kill. MariaDB scans all sessions for a check, so a large pool is checked in groups."""
 
 
 def select_sessions(dialect: Dialect) -> str:
@@ -58,15 +62,11 @@ def in_transaction(innodb_status: str) -> set[int] | None:
     return None if _TRUNCATED in innodb_status else set(map(int, _TRANSACTION.findall(innodb_status)))
 
 
-def kill_idle(dialect: Dialect, sessions: Iterable[tuple[int, int]]) -> tuple[str, ...]:
+def kill_idle(dialect: Dialect, sessions: Sequence[tuple[int, int]]) -> tuple[str, ...]:
     """Return statements that kill sessions, given as ID and activity, unless their activity has changed."""
     if dialect.mariadb:
-        pairs = ", ".join(f"({connection_id:d}, {activity:d})" for connection_id, activity in sessions)
-        idle = f"SELECT id FROM information_schema.processlist WHERE command = 'Sleep' AND (id, query_id) IN ({pairs})"  # noqa: S608
-        return (
-            "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094 BEGIN END;"
-            f" FOR found IN ({idle}) DO KILL found.id; END FOR; END",
-        )
+        size = math.ceil(len(sessions) / _MOST_SCANS) or 1
+        return tuple(_kill_idle_on_mariadb(sessions[first : first + size]) for first in range(0, len(sessions), size))
     return tuple(
         statement
         for connection_id, activity in sessions
@@ -79,4 +79,13 @@ def kill_idle(dialect: Dialect, sessions: Iterable[tuple[int, int]]) -> tuple[st
             "PREPARE kill_idle FROM @kill",
             "EXECUTE kill_idle",
         )
+    )
+
+
+def _kill_idle_on_mariadb(sessions: Sequence[tuple[int, int]]) -> str:
+    pairs = ", ".join(f"({connection_id:d}, {activity:d})" for connection_id, activity in sessions)
+    idle = f"SELECT id FROM information_schema.processlist WHERE command = 'Sleep' AND (id, query_id) IN ({pairs})"  # noqa: S608
+    return (
+        "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094 BEGIN END;"
+        f" FOR found IN ({idle}) DO KILL found.id; END FOR; END"
     )

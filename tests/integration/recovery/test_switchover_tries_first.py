@@ -115,12 +115,17 @@ async def test_login_is_tried_without_gtids(lab: Lab) -> None:
         world.executor.stop()
 
 
-async def test_long_write_is_left_alone_or_waited_for(world: LabWorld) -> None:
-    p, r1, _ = world.fleet
+async def create_jobs(world: LabWorld) -> None:
+    p = world.fleet.primary
     doublings = (f"INSERT INTO app.jobs SELECT id + {2**power}, 0 FROM app.jobs" for power in range(15))
     await p.execute("CREATE TABLE app.jobs (id INT PRIMARY KEY, done INT)", "INSERT INTO app.jobs VALUES (0, 0)")
-    await p.execute(*doublings)
+    await p.execute(*doublings, timeout_s=30)
     await world.fleet.caught_up()
+
+
+async def test_long_write_is_left_alone_or_waited_for(world: LabWorld) -> None:
+    p, r1, _ = world.fleet
+    await create_jobs(world)
     with await asyncio.to_thread(p.connect, account=world.fleet.credentials.app) as job:
 
         async def begin_job() -> None:
@@ -202,3 +207,27 @@ async def test_target_that_lacks_the_plugin_of_an_application_is_not_promoted(la
         assert await is_writable(fleet["p"])
     finally:
         world.executor.stop()
+
+
+async def test_shutdown_kills_a_long_write_and_moves_the_role(world: LabWorld) -> None:
+    p, r1, _ = world.fleet
+    await create_jobs(world)
+    with await asyncio.to_thread(p.connect, account=world.fleet.credentials.app) as job:
+        await asyncio.to_thread(job.begin)
+        await asyncio.to_thread(job.query, "UPDATE app.jobs SET done = 1")
+        finished = await switch_over(world, DRAINING, force=True, kill_long_writes=True)
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert await r1.query("SELECT MAX(done) AS done FROM app.jobs") == [{"done": 0}]
+
+
+async def test_strict_switchover_has_not_succeeded_until_a_commit_has_completed(world: LabWorld) -> None:
+    p, _, r2 = world.fleet
+
+    async def freeze_replicas() -> None:
+        p.stop()
+        r2.stop()
+
+    world.after[StepKind.VERIFY] = freeze_replicas
+    finished = await switch_over(world, STRICT)
+    assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, told(finished)
+    assert "applications cannot commit" in finished.error

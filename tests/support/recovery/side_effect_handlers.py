@@ -84,6 +84,9 @@ class _NoRouters:
     ) -> list[Condition]:
         return []
 
+    async def await_holding(self, cluster_id: str, primary: InstanceKey) -> None:
+        pass
+
 
 NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(NO_HOOKS, (), {}, _call_no_hook, _NoRouters())
 

@@ -25,13 +25,16 @@ class Group:
     """Two gateways with one directory and one clock."""
 
     def __init__(self) -> None:
-        self.now_s = 0.0
+        self.now_s = self.drain_s = 0.0
         self.next_change = asyncio.Event()
         self.primary = PublishedPrimary("c1", "shop", DB1, 1, frozenset())
         self.first, self.second = Routers(self, lambda: self.now_s), Routers(self, lambda: self.now_s)
 
     def primary_of(self, cluster: str) -> PublishedPrimary | None:
         return self.primary if cluster in (self.primary.cluster_id, self.primary.alias) else None
+
+    def drain_left_s(self, primary: PublishedPrimary) -> float:
+        return self.drain_s
 
     def notify_change(self) -> None:
         pass
@@ -154,3 +157,13 @@ async def test_router_with_a_former_name_of_the_cluster_would_not_follow() -> No
         assert (await group.ask(DB2), group.outages()) == (["router-failing"], [])
         group.promote(DB2)
         assert group.outages() == ["router-failing"]
+
+
+async def test_router_is_asked_about_a_drain_only_when_the_gateway_can_send_that_drain() -> None:
+    group = Group()
+    with group.first.following(STREAM, CLIENT, SHOP) as router:
+        assert await group.first.check("c1", 1, DB1, 0.01, draining=True) == []
+        assert group.first.questions_for(router, SHOP) == []
+        group.drain_s = 5
+        await group.first.check("c1", 1, DB1, 0.01, draining=True)
+        assert len(group.first.questions_for(router, SHOP)) == 1

@@ -105,6 +105,8 @@ class Terms:
     standby: str = ""
     primary_donor: bool = False
     wait_for_writes: timedelta | None = None
+    force: bool = False
+    kill_long_writes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

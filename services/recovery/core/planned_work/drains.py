@@ -62,7 +62,7 @@ class DrainTerms:
 
     Attributes:
         successor: The new primary; None = the best replica.
-        force: Replace the primary even if a router would not follow.
+        force: Replace the primary even if a router or a replica would not follow.
     """
 
     owner: str

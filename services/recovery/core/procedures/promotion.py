@@ -16,6 +16,7 @@ from services.recovery.core.operations import (
     EnableEvent,
     Operations,
     RefuseAllWrites,
+    ReleaseCommits,
     SetReadOnly,
     SetSemiSync,
     dialect_of,
@@ -234,6 +235,12 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     former = run.old_primary if is_unstarted else None
     verified = yield from execute(Step(0, StepKind.VERIFY, successor), followers=_followers(run), former=former)
     _record_errant(run, verified)
+    if verified.done and run.recovery.kind is RecoveryKind.SWITCHOVER and before_writes(run.situation(), run.successor):
+        # A connected replica may still not acknowledge, and no timeout would end that wait.
+        commit = step_on(run.successor, StepKind.CONFIGURE, [ReleaseCommits()], purpose="complete an empty commit")
+        if not (committed := (yield from execute(commit))).done:
+            error = f"applications cannot commit on {successor}: {committed.error}"
+            verified = replace(verified, state=StepState.FAILED, error=error)
     if run.has_routers:
         yield from execute(Step(0, StepKind.ROUTE))
     run.end(*_verdict(run, verified))

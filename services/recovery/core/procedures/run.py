@@ -103,9 +103,7 @@ class Run:
         self.recovery = recovery
         self.terms = recovery.terms or Terms()
         self.policy = policy.for_successor(self.terms.successor, automatic=recovery.started_by == AUTOMATIC)
-        self.drain_timeout = self.terms.catch_up_timeout or max(
-            drain_timeout, self.terms.wait_for_writes or timedelta()
-        )
+        self.drain_timeout = self.terms.catch_up_timeout or drain_timeout
         self.snapshot = TopologySnapshot()
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
         self.readings: dict[InstanceKey, Instance] = {}

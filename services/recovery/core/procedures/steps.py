@@ -12,7 +12,7 @@ from itertools import chain
 
 from services.recovery.core import sequences
 from services.recovery.core.agents import host_of, verification_of
-from services.recovery.core.model.recovery import SemiSyncSource
+from services.recovery.core.model.recovery import SemiSyncSource, Terms
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
     ChangeSource,
@@ -99,9 +99,13 @@ def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[St
     return tuple(Step(0, StepKind.PREFLIGHT, server.key) for server in (primary, *replicas))
 
 
-def long_writes_step(primary: Instance, timeout: timedelta | None) -> Step:
-    """Return the step that waits for long writes; without a timeout, only for one that is about to end."""
-    return step_on(primary, StepKind.AWAIT_WRITES, (WaitForLongWrites(timeout=timeout or timedelta(seconds=3)),))
+def long_writes_step(primary: Instance, terms: Terms) -> Step:
+    """Return the step that waits for long writes; by default only for one that is about to end."""
+    if terms.kill_long_writes:  # A shutdown waits 30 s for its switchover.
+        kill = WaitForLongWrites(kills=True, timeout=timedelta(seconds=20))
+        return step_on(primary, StepKind.AWAIT_WRITES, (kill,), hold=timedelta(seconds=25))
+    wait = WaitForLongWrites(timeout=terms.wait_for_writes or timedelta(seconds=3))
+    return step_on(primary, StepKind.AWAIT_WRITES, (wait,))
 
 
 def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:

@@ -100,9 +100,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
     # A former leader may have reached the promotion. It continues there, unless the primary has been reopened since.
     if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
         if run.recovery.last_step(StepKind.BLOCK) is None:
-            waited = yield from execute(long_writes_step(primary, run.terms.wait_for_writes))
-            if not waited.done:
-                raise Abort(f"nothing was blocked: {waited.error}")
+            yield from _await_long_writes(run)
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
         # An import continues while its server is read-only, and may use the channel that the primary needs next.
@@ -118,7 +116,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
             for step, result in zip(steps, results, strict=True):
                 if not result.done:
                     raise Abort(f"nothing was blocked: {step.kind.value} at {step.instance} failed: {result.error}")
-        if run.recovery.last_step(StepKind.BLOCK) is None:
+        if run.recovery.last_step(StepKind.BLOCK) is None and not run.terms.force:
             yield from try_logins(run)
 
         # 3. Drain the clients and block writes, if the target still keeps up. Only the first attempt saw the original
@@ -166,6 +164,15 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
         )
     take_choice(run, plan)
     require_acknowledgers(run)
+
+
+def _await_long_writes(run: Run) -> Procedure[None]:
+    terms, began = run.terms, run.now
+    waited = yield from execute(long_writes_step(run.old_primary, terms))
+    if not waited.done:
+        raise Abort(f"nothing was blocked: {waited.error}")
+    if terms.wait_for_writes and not terms.catch_up_timeout and run.now - began > timedelta(seconds=1):
+        run.drain_timeout = max(run.drain_timeout, terms.wait_for_writes)  # The target must now apply such a write.
 
 
 def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:
