@@ -16,6 +16,7 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.switchover import drain_length
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
@@ -119,6 +120,17 @@ def test_replicas_move_before_the_block_only_if_commits_can_spare_them(
     target = healthy("a", **{"semi_sync": ACKER, "settings": UNFILTERED, **of_target})
     finished = run(FakeFleet(source, target, *(healthy(name, **{"semi_sync": ACKER, **of_siblings}) for name in "bc")))
     assert [step for step in told(finished) if "log_in" in step] == [f"log_in {name}" for name in f"p{moved}"]
+
+
+def test_clients_are_held_from_the_block_and_again_from_the_promotion() -> None:
+    lengths = {}
+
+    def note_length(machine: RecoveryMachine, command: Command) -> None:
+        if (length := drain_length(machine.recovery, [command.step])) is not None:
+            lengths[command.step.kind] = length.total_seconds()
+
+    run(fleet_of_three(), before=note_length)
+    assert lengths == {StepKind.BLOCK: 6, StepKind.PROMOTE: 5}
 
 
 def test_old_primary_stands_still_if_asked_for() -> None:

@@ -78,13 +78,17 @@ def switchover(run: Run) -> Procedure[None]:
 def drain_length(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:
     """Return for how long the journal entry with these steps asks clients to wait: zero = no longer, None = as before.
 
-    A publication ends a drain by itself. A rollback ends it here, because hooks can keep the record open for long.
+    The intent of the promotion renews the drain: on a busy machine, the block may have used most of it. A publication
+    ends it by itself. A rollback ends it here, because hooks can keep the record open for long.
     """
     if recovery.kind is not RecoveryKind.SWITCHOVER:
         return None
     if recovery.state is not RecoveryState.RUNNING:
         return timedelta()
-    waits = (wait for step in steps if step.state is StepState.RUNNING for wait in step.operations_of(WaitForClients))
+    intents = [step for step in steps if step.state is StepState.RUNNING]
+    if any(step.kind is StepKind.PROMOTE for step in intents):
+        return _HELD_AFTER_DRAIN if any(step.operations_of(WaitForClients) for step in recovery.steps) else None
+    waits = (wait for step in intents for wait in step.operations_of(WaitForClients))
     return next((wait.timeout + _HELD_AFTER_DRAIN for wait in waits), None)
 
 
