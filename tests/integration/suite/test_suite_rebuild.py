@@ -408,6 +408,15 @@ async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_pa
                 await operator.run(command, code=1)
             assert (await suite.node(1).health()).clusters[0].verdict != health_pb2.VERDICT_HEALTHY
 
+            # The hook starts replication, and fails afterwards.
+            account = fleet.credentials.replication
+            login = f"MASTER_USER='{account.user}', MASTER_PASSWORD='{account.password}', MASTER_SSL=0"
+            change = f"CHANGE MASTER TO MASTER_HOST='{p.host}', MASTER_PORT={p.port}, {login}"
+            damage[:] = [change, "START SLAVE", "SELECT unknown_column"]
+            await operator.run("rebuild {r}", code=1)
+            assert not await r.query("SHOW ALL SLAVES STATUS")
+            await operator.await_roles("{p}", {"p": "primary", "r": "copying"})
+
             damage.clear()
             await start(suite, f"rebuild {r.endpoint}")
             steps = (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps

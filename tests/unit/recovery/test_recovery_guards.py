@@ -315,7 +315,7 @@ def test_donor(donor: dict[str, Any], candidate: dict[str, Any], facts: dict[str
 
 
 IMPORTS = {"policy": PlanningPolicy(upstreams=(Upstream(replica("p", source=key("x")).channels[0]),))}
-WITH_IMPORT = {"executed_gtid_set": f"{gtids(100)},{THIRD}"}
+WITH_IMPORT: dict[str, Any] = {"executed_gtid_set": f"{gtids(100)},{THIRD}"}
 FILTERED, DETACHED = replica("a", settings=FILTERS), replica("b", channels=())
 ORIGINALS: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "a replaced primary": ([FILTERED, DETACHED], REPLACED, True),

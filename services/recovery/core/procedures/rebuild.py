@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
@@ -9,6 +10,7 @@ from services.recovery.core import sequences
 from services.recovery.core.commands import InventoryResult
 from services.recovery.core.inventory import Inventory, why_not_cloned
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
+from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.operations import InstallPlugin, dialect_of
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
@@ -49,6 +51,8 @@ def rebuild(run: Run) -> Procedure[None]:
     except Abort as abort:
         if run.recovery.begun_copy is None:
             raise
+        if run.recovery.begun_copy.subject and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
+            yield from _detach_uncompared(run)
         state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
         raise Abort(f"{abort}; {state}`primacy rebuild {server}` copies it again") from None
 
@@ -95,6 +99,14 @@ def _compare(run: Run, inventory: Inventory | None) -> Procedure[None]:
         yield from _detach(run)
         yield from fence(run)
     yield from require(Step(0, StepKind.COMPARE, run.recovery.failed, source=copy.source), inventory=inventory)
+
+
+def _detach_uncompared(run: Run) -> Procedure[None]:
+    """Remove a channel that a failed hook has started, if possible: a server that replicates counts as repaired."""
+    if run.recovery.last_step(StepKind.COMPARE) is None:
+        with suppress(Abort):
+            yield from fence(run)
+            yield from _detach(run)
 
 
 def _detach(run: Run) -> Procedure[None]:
