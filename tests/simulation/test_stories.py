@@ -197,6 +197,7 @@ def test_later_write_on_a_replica_is_no_loss_of_the_switchover() -> None:
         former.variables.assign("super_read_only", "ON")
         fleet.checker.on_fault()
         await asyncio.sleep(10)
+        assert "has writes that the primary lacks" in " ".join(status(fleet).split())
         await fleet.workstation.insist(f"rebuild {former.key}")
         await asyncio.sleep(10)
         assert "nothing lost." in status(fleet)
