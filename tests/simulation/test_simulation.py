@@ -1,4 +1,4 @@
-"""The fixed seeds of `make test`. `make simulate` searches with others."""
+"""The fixed seeds of the tests. `make simulate` searches with others."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.rounds import play
 from tests.simulation.scenario import draw
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 9, 40, 74, 1501, 3174, 1_000_043, 1_002_015, 1_002_016])
 def test_a_round_has_no_violation(seed: int) -> None:
@@ -23,6 +21,7 @@ def test_a_round_has_no_violation(seed: int) -> None:
     assert not outcome.violations, outcome.report()
 
 
+@pytest.mark.quick
 def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -> None:
     other = subprocess.run(
         [sys.executable, "-m", "tests.simulation", "--replay", "2"],
@@ -35,6 +34,7 @@ def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -
     assert other.stdout.endswith(f"digest {play(draw(2)).digest}\n"), other.stderr
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
     function = pkgutil.resolve_name(mutant.function)
