@@ -93,6 +93,10 @@ class Router:
     is_mute: bool = False
 
     @property
+    def cluster_ids(self) -> set[str]:
+        return {route.cluster_id for route in self.routes.values()}
+
+    @property
     def has_followed(self) -> bool:
         """Whether it was ever accepted. Any client can pose as a router that is refused."""
         return self.followed_s > float("-inf")
@@ -187,7 +191,7 @@ class Routers:
     async def check(
         self, cluster_id: str, epoch: int, server: str, within_s: float, *, draining: bool = False
     ) -> list[RouterReport]:
-        """Ask the routers of a cluster about a server; return nothing if this gateway does not learn the epoch.
+        """Ask the routers of a cluster about a server; they count as silent if this gateway lacks the epoch.
 
         Args:
             draining: It must also learn of a drain first. A stream sends the routes before the question.
@@ -205,7 +209,11 @@ class Routers:
                 while not is_current():
                     await self._directory.next_change.wait()
         except TimeoutError:
-            return []
+            names = (router.name for router in self._current() if cluster_id in router.cluster_ids)
+            return [
+                RouterReport(name=name, kind=RouterReport.KIND_HAPROXY, state=RouterReport.STATE_SILENT)
+                for name in names
+            ]
         routes = [
             (router, name)
             for router in self._current()

@@ -40,7 +40,7 @@ from services.recovery.core.operations import (
     channel_named,
 )
 from services.recovery.core.positions import applied_all, channel_from
-from services.recovery.core.replicate_from import changed_settings
+from services.recovery.core.replicate_from import UNKNOWN_HOST, changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import end_waiting_appliers, has_reached
 from services.recovery.execute.client_drain import drain_readers
@@ -234,9 +234,7 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
         _await_replication(work, wait, channel)
         return
     if isinstance(wait, WaitForLogin):
-        after = await_replicating(work, wait.source, wait.timeout, is_reached=_has_logged_in)
-        if after is None or not _has_logged_in(after):
-            raise StepFailed(thread_errors(after))
+        _await_login(work, wait, channel)
         return
     if isinstance(wait, WaitForSource):
         _await_source(work, wait)
@@ -261,6 +259,22 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     raise StepFailed(f"the wait until it {wait.goal} failed: {cause}")
 
 
+def _await_login(work: AnyWork, wait: WaitForLogin, before: ReplicationChannel | None) -> None:
+    """Wait for the result of the first attempt that cannot be corrected here; commits may be waiting meanwhile."""
+
+    def has_result(channel: ReplicationChannel) -> bool:
+        return _has_logged_in(channel) or channel.io_errno not in (0, _NO_KEY, UNKNOWN_HOST)
+
+    def start(work: AnyWork, starts: Operations) -> None:
+        """Start a channel that got another address; the applier of the old primary stays off."""
+        is_primary = work.instance.key == work.command.source
+        work.send_all([StartReplica(Threads.IO, None if before is None else before.name)] if is_primary else starts)
+
+    after = await_replicating(work, wait.source, wait.timeout, start, has_result)
+    if after is None or not _has_logged_in(after):
+        raise StepFailed(thread_errors(after))
+
+
 def _has_logged_in(channel: ReplicationChannel) -> bool:
     """Return whether a source has answered the request for its log; the IO thread is shown as running before that."""
     return channel.io_errno in _POSITION_REFUSED or (channel.io_state is ThreadState.ON and bool(channel.read_position))
@@ -270,10 +284,14 @@ def _await_source(work: AnyWork, wait: WaitForSource) -> None:
     channel = channel_named(work.read(), wait.channel)
     if channel is None:
         raise StepFailed(thread_errors(None))
+    received = channel.received_gtid_set
+    if work.session.dialect.mariadb:  # Its set includes the domains of all other channels.
+        with work.reader(work.command.source) as old_source:
+            received = old_source.read_server(Instance(old_source.key)).executed_gtid_set
     with work.reader(wait.source) as source:
         for _ in polls(wait.timeout):
             work.guard.wait_on()
-            if has_executed(source.read_server(Instance(wait.source)), channel.received_gtid_set):
+            if has_executed(source.read_server(Instance(wait.source)), received):
                 return
     raise StepFailed(
         f"it has transactions that {wait.source} has not applied within {wait.timeout.total_seconds():g} s"

@@ -50,6 +50,7 @@ from services.recovery.core.operations import (
     Threads,
     WaitForClients,
     WaitForLongWrites,
+    WaitForReplication,
     WaitForTransactions,
 )
 from services.recovery.core.positions import by_position, channel_from
@@ -395,7 +396,7 @@ def block(work: AnyWork) -> StepResult:
         drained = [drain_clients(work, wait.timeout) for wait in waits]
     except GivenUp as given_up:
         return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
-    if not state.read_only and (obstacle := costly_write(work.session.open_writes())):
+    if not state.read_only and (obstacle := _write_at_block(work)):
         return StepResult(work.number, StepState.SKIPPED, _left_alone(work, obstacle))
     began = monotonic_s()
     if mariadb:
@@ -407,6 +408,14 @@ def block(work: AnyWork) -> StepResult:
     position = work.read().executed_gtid_set
     since = timedelta(seconds=monotonic_s() - began)
     return BlockResult(work.number, StepState.DONE, "; ".join((*drained, outcome)), gtid_set=position, since=since)
+
+
+def _write_at_block(work: AnyWork) -> OpenWrite | None:
+    """Return a long write that has begun since the wait for such writes; before a shutdown, it is killed too."""
+    obstacle, terms = costly_write(work.session.open_writes()), work.command.recovery.terms
+    if obstacle is None or terms is None or not terms.kill_long_writes:
+        return obstacle
+    return await_long_writes(work, WaitForLongWrites(kills=True, timeout=work.limits.write_block))
 
 
 def _why_not_yet(work: AnyWork) -> str:
@@ -446,7 +455,10 @@ def log_in(work: AnyWork) -> StepResult:
     try:
         interpret(work, tuple(change for change in operations if not isinstance(change, WaitForTransactions)), before)
     except StepFailed as failed:
-        return work.failed(failed.error, reading=work.read())  # The rollback leaves nothing to do.
+        if any(wait.source == work.command.source for wait in work.command.step.operations_of(WaitForReplication)):
+            with suppress(StepFailed):  # Commits wait for this replica. The rollback repeats its return.
+                interpret(work, work.command.step.undo, work.session.read_settings(work.read()))
+        return work.failed(failed.error, reading=work.read())
     state, successor = work.read(), work.command.successor
     channel = channel_from(state, successor)
     at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""
@@ -512,6 +524,8 @@ def _place(work: Work[ApplierCommand]) -> None:
 def restore(work: AnyWork) -> StepResult:
     """Undo the changes of earlier steps, with the operations recorded in their intents."""
     outcome, operations = "as before the recovery", work.command.step.operations
+    if work.session.dialect.mariadb and work.command.step.operations_of(ChangeSource):
+        work.read()  # The start of its applier then keeps the fence of a former primary.
     for connection_id in pending_fences(work) if work.instance.stalled else ():
         work.session.kill(connection_id, work.guard)
     for index, operation in enumerate(operations):

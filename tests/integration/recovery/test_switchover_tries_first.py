@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import uuid
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -96,9 +97,21 @@ async def test_only_acknowledging_replica_tries_its_login_and_returns(world: Lab
     await assert_untouched(world, refused, 1)
 
     await set_account(r1, "UNLOCK")
-    world.before[StepKind.BLOCK] = lambda: asyncio.wait_for(insert(p, 2), 5)
+    is_over = asyncio.Event()
+
+    async def write() -> None:
+        """Write one row after the other, so that no later commit releases one that waits."""
+        for number in itertools.takewhile(lambda _: not is_over.is_set(), itertools.count(100)):
+            await insert(p, number)
+
+    async def await_writer() -> None:
+        is_over.set()
+        await asyncio.wait([writer])
+
+    writer, world.before[StepKind.BLOCK] = asyncio.create_task(write()), await_writer
     finished = await switch_over(world, STRICT, start_replication=False)
     assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    await writer
     await asyncio.wait_for(insert(r1, 3), 10)
     await eventually(partial(has_row, r2, 3), within=10)
 
@@ -113,6 +126,31 @@ async def test_login_is_tried_without_gtids(lab: Lab) -> None:
         await assert_untouched(world, await switch_over(world), 1)
     finally:
         world.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_replica_with_transactions_of_another_domain_moves(lab: Lab) -> None:
+    p, _, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
+    (other,) = await lab.deploy("other", flavor=Flavor.MARIADB)
+    await other.execute("SET gtid_domain_id = 7", "SET server_id = 777", "CREATE DATABASE reports")
+    await insert(p, 1)
+    await fleet.caught_up()
+    account = other.credentials.replication
+    await r2.execute(
+        f"CHANGE MASTER 'other' TO MASTER_HOST = '{other.host}', MASTER_PORT = {other.port}, MASTER_SSL = 0,"
+        f" MASTER_USER = '{account.user}', MASTER_PASSWORD = '{account.password}', MASTER_USE_GTID = no",
+        "START SLAVE 'other'",
+    )
+    await eventually(partial(r2.query, "SHOW DATABASES LIKE 'reports'"), within=10)
+    await r2.execute("STOP SLAVE", "START SLAVE")
+    await eventually(partial(is_replicating, r2), within=20)
+    world = await LabWorld.of(fleet)
+    try:
+        finished = await switch_over(world)
+    finally:
+        world.executor.stop()
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert finished.last_step(StepKind.LOG_IN, key_of(r2)) is not None
 
 
 async def create_jobs(world: LabWorld) -> None:
@@ -209,12 +247,14 @@ async def test_target_that_lacks_the_plugin_of_an_application_is_not_promoted(la
         world.executor.stop()
 
 
-async def test_shutdown_kills_a_long_write_and_moves_the_role(world: LabWorld) -> None:
+@pytest.mark.parametrize("begins_before", [StepKind.AWAIT_WRITES, StepKind.BLOCK])
+async def test_shutdown_kills_a_long_write_and_moves_the_role(world: LabWorld, begins_before: StepKind) -> None:
     p, r1, _ = world.fleet
     await create_jobs(world)
     with await asyncio.to_thread(p.connect, account=world.fleet.credentials.app) as job:
         await asyncio.to_thread(job.begin)
-        await asyncio.to_thread(job.query, "UPDATE app.jobs SET done = 1")
+        update = partial(asyncio.to_thread, job.query, "UPDATE app.jobs SET done = 1")
+        world.before[begins_before] = update
         finished = await switch_over(world, DRAINING, force=True, kill_long_writes=True)
     assert finished.state is RecoveryState.SUCCEEDED, told(finished)
     assert await r1.query("SELECT MAX(done) AS done FROM app.jobs") == [{"done": 0}]

@@ -162,7 +162,8 @@ async def test_router_with_a_former_name_of_the_cluster_would_not_follow() -> No
 async def test_router_is_asked_about_a_drain_only_when_the_gateway_can_send_that_drain() -> None:
     group = Group()
     with group.first.following(STREAM, CLIENT, SHOP) as router:
-        assert await group.first.check("c1", 1, DB1, 0.01, draining=True) == []
+        (report,) = await group.first.check("c1", 1, DB1, 0.01, draining=True)
+        assert report.state == RouterReport.STATE_SILENT
         assert group.first.questions_for(router, SHOP) == []
         group.drain_s = 5
         await group.first.check("c1", 1, DB1, 0.01, draining=True)

@@ -6,7 +6,7 @@ One real login covers accounts, plugins, host patterns, certificates and firewal
 |---|---|
 | the old primary | starts and stops the IO thread of its new channel |
 | a replica that the commits of the old primary can spare | moves below the target, and stays there |
-| another replica on which strict durability would depend | connects to the target and returns, while commits wait |
+| another replica on which strict durability would depend | a visit: connects and returns, while commits wait |
 
 A replica that has moved also needs no login while applications wait. It leaves its source only when the target has all
 that it has received, so a failover loses nothing by the move.
@@ -20,10 +20,12 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.durability import acknowledges, before_writes
+from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
     ChangeSource,
     Operations,
+    ReleaseCommits,
     SetSemiSync,
     StartReplica,
     StopReplica,
@@ -37,7 +39,7 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import channel_from
 from services.recovery.core.procedures.promotion import direct_followers, will_acknowledge
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.steps import channel_name, waits_for
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.shared.topology.instance import Instance
@@ -58,13 +60,26 @@ def try_logins(run: Run) -> Procedure[None]:
             way_out = ", or use `--no-start`" if step.instance == run.recovery.failed else ""
             way_out = ", or put it in downtime" if _stays(run, step) else way_out
             problem = f"{step.instance} could not replicate from {run.successor.key}: {result.error}"
-            raise Abort(f"nothing was blocked: {problem}; correct this{way_out}")
+            effect = "commits have waited for a moment" if _is_visit(run, step) else "nothing was blocked"
+            raise Abort(f"{effect}: {problem}; correct this{way_out}")
+    yield from release_commits(run)
     logins = [
         run.recovery.last_step(StepKind.LOG_IN, key) for key in direct_followers(run) if will_acknowledge(run, key)
     ]
     if _wait_count(run) and any(logins) and not any(login and login.state is StepState.DONE for login in logins):
         skipped = next(filter(None, logins))
         raise Abort(f"nothing was blocked: commits would wait for {skipped.instance}, and {skipped.outcome}")
+
+
+def release_commits(run: Run) -> Procedure[None]:
+    """End the commits that waited during a visit. The replica has them from the target, and acknowledges none."""
+    primary, visits = run.old_primary, [step for step in run.recovery.steps if _is_visit(run, step)]
+    if visits and primary.writable and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
+        yield from execute(step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose="release waiting commits"))
+
+
+def _is_visit(run: Run, step: Step) -> bool:
+    return step.kind is StepKind.LOG_IN and step.instance != run.recovery.failed and not _stays(run, step)
 
 
 def has_moved(run: Run, login: Step) -> bool:

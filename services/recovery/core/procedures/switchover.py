@@ -24,7 +24,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.operations import SetSemiSync, WaitForClients
 from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.procedures.failover import why_no_primary
-from services.recovery.core.procedures.logins import has_moved, try_logins
+from services.recovery.core.procedures.logins import has_moved, release_commits, try_logins
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
     promotion_step,
@@ -68,6 +68,8 @@ def switchover(run: Run) -> Procedure[None]:
     except Abort:
         _record_write_block(run, None, run.now)
         _record_stall(run, run.now)
+        if run.recovery.last_step(StepKind.BLOCK) is None:
+            yield from release_commits(run)
         raise
     if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
         run.update(loss=Loss(LossState.UNKNOWN, "", doubt))
