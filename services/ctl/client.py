@@ -14,7 +14,7 @@ import os
 import socket
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
@@ -384,16 +384,16 @@ class Suite:
             return NodeResult(node, None, failure.described())
         return NodeResult(node, value, None)
 
-    async def leader(self, call: Call[T]) -> T:
+    async def leader(self, call: Call[T], *, is_repeatable: bool = True) -> T:
         """Return the leader's response, or raise `CtlError`.
 
         The same request is sent again while the obstacle may pass. So it must be idempotent, have a request id, or be
-        refused once it has taken effect.
+        refused once it has taken effect. Without `is_repeatable`, an attempt with an unknown outcome is the last.
         """
         patience, may_have_acted = _Patience(self.timeout_s), False
         while True:
             try:
-                return await self._follow_leader(call, await self.current() or self.nodes)
+                return await self._follow_leader(call, await self.current() or self.nodes, is_repeatable=is_repeatable)
             except NoNodeResponds as failed:
                 if not self._may_pass(failed):
                     raise failed.described() from None
@@ -403,7 +403,7 @@ class Suite:
                 if not may_have_acted:
                     raise
                 hint = "an earlier attempt got no answer, and may have taken effect"
-                raise CtlError(f"{error} ({hint})", error.exit_code) from None
+                raise CtlError(f"{error} ({hint})", error.exit_code, error.reason) from None
 
     def _may_pass(self, failed: NoNodeResponds) -> bool:
         """Return whether to wait. If no node has ever responded, the address is more likely wrong than restarting."""
@@ -411,7 +411,7 @@ class Suite:
             failure.is_transient or (failure.is_disconnected and self._was_connected) for failure in failed.failures
         )
 
-    async def _follow_leader(self, call: Call[T], nodes: Sequence[NodeAddress]) -> T:
+    async def _follow_leader(self, call: Call[T], nodes: Sequence[NodeAddress], *, is_repeatable: bool) -> T:
         """Ask each node at most once, continuing with the leader that a refusal names."""
         queue = [node.endpoint(call.service) for node in nodes]
         failures: dict[str, CallFailed] = {}
@@ -419,14 +419,27 @@ class Suite:
             endpoint = queue.pop(0)
             if endpoint in failures:
                 continue
+            may_repeat = is_repeatable or await self._refuses_connection(endpoint)
             try:
                 return await self.at(endpoint, call)
             except CallFailed as failure:
                 if not failure.is_retryable_elsewhere:
                     raise failure.described() from None
+                if failure.may_have_acted and not may_repeat:
+                    error, hint = failure.described(), "it may have taken effect: check that before you repeat it"
+                    raise CtlError(f"{error} ({hint})", error.exit_code, error.reason) from None
                 failures[endpoint] = failure
                 queue[:0] = [name for name in (failure.remote.metadata.get("endpoint", ""),) if name]
         raise NoNodeResponds(tuple(failures.values()))
+
+    async def _refuses_connection(self, endpoint: str) -> bool:
+        """Return whether connecting has failed, so that a call fails without being sent."""
+        channel, states = self.channel(endpoint), grpc.ChannelConnectivity
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self.timeout_s):
+                while (state := channel.get_state(try_to_connect=True)) in (states.IDLE, states.CONNECTING):
+                    await channel.wait_for_state_change(state)
+        return channel.get_state() is states.TRANSIENT_FAILURE
 
     async def watch(self, stream: StreamCall[T], *, own_work: bool = False) -> AsyncIterator[T]:
         """Yield the messages of a stream; when its node fails or is cut off, continue with that of the next node.

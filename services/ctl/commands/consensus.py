@@ -243,7 +243,8 @@ async def transfer(
     request = pb.TransferLeadershipRequest(
         member_id=target, hold=parse_optional_span(hold), force=force, validate_only=plan
     )
-    done = await session.suite.leader(GROUP.call(lambda stub: stub.TransferLeadership, request))
+    call = GROUP.call(lambda stub: stub.TransferLeadership, request)
+    done = await session.suite.leader(call, is_repeatable=plan or bool(member))  # The next leader would transfer again.
     session.show(lambda: [leads_line(done.leader, done.term, plan)], done)
 
 

@@ -284,7 +284,9 @@ async def acknowledge(
         return
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
-    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.Acknowledge, request))
+    # Without an ID, a repetition would also acknowledge a recovery that was registered in between.
+    call = RECOVERY.call(lambda stub: stub.Acknowledge, request)
+    answer = await session.suite.leader(call, is_repeatable=bool(request.recovery_id))
     session.show(
         lambda: [line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged."))], answer
     )

@@ -154,6 +154,37 @@ async def test_call_is_repeated_until_its_obstacle_has_passed(obstacle: Exceptio
     assert answer.primaries[0].alias == "elected"
 
 
+async def test_call_that_is_not_repeatable_ends_with_an_unknown_outcome_but_passes_over_a_closed_port() -> None:
+    async with AsyncExitStack() as stack:
+        lost, other = await fakes(
+            stack, {"ListPrimaries": DependencyUnavailable("consensus", "lost")}, {"ListPrimaries": listed("b")}
+        )
+        suite = await suite_of(stack, lost.node, other.node)
+        with pytest.raises(CtlError, match="may have taken effect"):
+            await suite.leader(LIST, is_repeatable=False)
+        assert other.asked == []
+
+        closed = NodeAddress("127.0.0.1", free_base_port(2)).endpoint(Service.CONSENSUS)
+        lost.answers["ListPrimaries"] = NotLeader("gone", closed)
+        suite = await suite_of(stack, lost.node, other.node)
+        assert (await suite.leader(LIST, is_repeatable=False)).primaries[0].alias == "b"
+
+
+async def test_refusal_after_an_unknown_outcome_keeps_its_reason() -> None:
+    async with AsyncExitStack() as stack:
+        (node,) = await fakes(stack, {"ListPrimaries": DependencyUnavailable("consensus", "lost")})
+        suite = await suite_of(stack, node.node)
+
+        def call(channel: Any, timeout: float) -> Any:
+            if node.asked:
+                node.answers["ListPrimaries"] = ClusterUnknown("shop")
+            return LIST.make(channel, timeout)
+
+        with pytest.raises(CtlError, match="earlier attempt") as raised:
+            await suite.leader(Call(LIST.service, call))
+    assert raised.value.reason == "CLUSTER_UNKNOWN"
+
+
 async def test_without_any_node_a_leader_is_not_waited_for() -> None:
     async with AsyncExitStack() as stack:
         suite = await suite_of(stack, NodeAddress("127.0.0.1", free_base_port(2)), timeout_s=20)
