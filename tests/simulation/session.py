@@ -519,6 +519,9 @@ class ModelSession(port.Session):
     def any_table(self, within: timedelta) -> str:
         return "app.writes" if self._look(lambda server: bool(server.data.rows)) else ""
 
+    def referenced_tables(self, table: Table) -> list[Table]:
+        return []
+
     def table_engines(self, *, with_innodb: bool = True) -> dict[Table, str]:
         return self._look(lambda _: {Table("app", "writes"): "InnoDB"} if with_innodb else {})
 

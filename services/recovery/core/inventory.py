@@ -7,8 +7,8 @@ positions. A difference is a fault unless a transaction between these positions 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from services.shared.topology.instance import Instance
@@ -51,6 +51,11 @@ class Effect(enum.Flag):
     FILLS = enum.auto()
     EMPTIES = enum.auto()
     DEFINES = enum.auto()
+    INDIRECT = enum.auto()
+    """Logged as a statement: its triggers, functions and views may write to tables that it does not name."""
+
+
+_ROWS: Final = Effect.FILLS | Effect.EMPTIES
 
 
 class TableChange(NamedTuple):
@@ -68,12 +73,16 @@ class Difference:
     Attributes:
         if_newer: What would explain it in a transaction that only the copy has.
         if_older: The same for one that only the donor had.
+        parents: The tables from which a delete may cascade to it; cascades are not logged.
+        may_be_indirect: No transaction names a cause, but one that is `INDIRECT` can have been it.
     """
 
     table: Table
     text: str
     if_newer: Effect = Effect.DEFINES
     if_older: Effect = Effect.DEFINES
+    parents: frozenset[Table] = frozenset()
+    may_be_indirect: bool = False
 
 
 def stores_rows(engine: str) -> bool:
@@ -131,6 +140,14 @@ def _difference(table: Table, copy: Inventory, donor: Inventory) -> Difference |
     return None
 
 
+def with_parents(difference: Difference, referenced_by: Callable[[Table], Iterable[Table]]) -> Difference:
+    """Add the tables that the foreign keys of its table lead to, in any number of steps, if it differs in its rows."""
+    tables = [difference.table] if difference.if_newer & _ROWS else []
+    for table in tables:
+        tables += set(referenced_by(table)).difference(tables)
+    return replace(difference, parents=frozenset(tables[1:]))
+
+
 def unexplained(suspects: Sequence[Difference], changes: Iterable[TableChange], *, are_newer: bool) -> list[Difference]:
     """Return the differences that none of some changes can have caused; reads no more changes than it needs.
 
@@ -142,12 +159,16 @@ def unexplained(suspects: Sequence[Difference], changes: Iterable[TableChange], 
         if change not in seen:
             seen.add(change)
             left = [difference for difference in left if not _explains(change, difference, is_newer=are_newer)]
+            if change.effect is Effect.INDIRECT:
+                left = [replace(difference, may_be_indirect=bool(difference.if_newer & _ROWS)) for difference in left]
         if not left:
             break
     return left
 
 
 def _explains(change: TableChange, difference: Difference, *, is_newer: bool) -> bool:
-    database, name = (part.lower() for part in difference.table)
-    is_meant = change.database in ("", database) and change.name in ("", name)
-    return is_meant and bool(change.effect & (difference.if_newer if is_newer else difference.if_older))
+    effect = change.effect & (difference.if_newer if is_newer else difference.if_older)
+    tables = (difference.table, *(difference.parents if effect & Effect.EMPTIES else ()))
+    return bool(effect) and any(
+        change.database in ("", table.database.lower()) and change.name in ("", table.name.lower()) for table in tables
+    )

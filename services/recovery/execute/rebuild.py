@@ -18,6 +18,7 @@ from services.recovery.core.inventory import (
     unexplained,
     volatile_tables,
     why_not_cloned,
+    with_parents,
 )
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
@@ -74,7 +75,7 @@ def compare(work: Work[CompareCommand]) -> StepResult:
     if step is not None and not step.subject and (reason := why_not_cloned(copy.engines, scope)):
         return work.failed(reason)  # They were created during the clone.
 
-    faults, doubt = differences(copy, donor), ""
+    faults, doubt = [with_parents(fault, work.session.referenced_tables) for fault in differences(copy, donor)], ""
     work.session.progress = f"reading the binary log of {command.successor}"
     for since, until, are_newer in ((donor.before, copy.after, True), (copy.before, donor.after, False)):
         try:
@@ -82,11 +83,14 @@ def compare(work: Work[CompareCommand]) -> StepResult:
                 faults = unexplained(faults, changes, are_newer=are_newer)
         except ExportFailed as error:
             doubt = f" (the transactions between the two could not be read: {error})"
-    if faults:
-        listing = listed([fault.text for fault in faults])
+    listing = listed([fault.text for fault in faults])
+    # A copy without any row is a dump of the schema, whatever triggers there are.
+    if faults and not (all(fault.may_be_indirect for fault in faults) and any(copy.has_rows.values())):
         return work.failed(f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}")
     volatile = volatile_tables(copy.engines)
     note = f"; MEMORY tables were not compared, and a restart empties them: {listed(volatile)}" if volatile else ""
+    if faults:
+        note += f"; check these, which only a trigger, function or view explains: {listing}"
     return work.done(f"it has the tables of {command.step.source}{note}")
 
 

@@ -731,6 +731,10 @@ class Session(ABC):
         """Return the name of a table of applications; empty if it has none."""
 
     @abstractmethod
+    def referenced_tables(self, table: Table) -> list[Table]:
+        """Return the tables that the foreign keys of a table refer to."""
+
+    @abstractmethod
     def table_engines(self, *, with_innodb: bool = True) -> dict[Table, str]:
         """Return the engine of each table of applications."""
 

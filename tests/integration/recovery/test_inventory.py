@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.inventory import Inventory, differences, stores_rows, unexplained
+from services.recovery.core.inventory import Inventory, differences, stores_rows, unexplained, with_parents
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.export.table_changes import table_changes
 from services.shared.mysql.connect import ConnectionSettings
@@ -39,6 +39,10 @@ async def test_only_logged_changes_explain_a_difference(lab: Lab, flavor: Flavor
         "USE app",
         *(f"CREATE TABLE {name} (id INT)" for name in names),
         *(f"INSERT INTO {name} VALUES (1)" for name in names[1:]),
+        "CREATE TABLE parent (id INT PRIMARY KEY)",
+        "CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE)",
+        "CREATE TABLE grandchild (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES child (id) ON DELETE CASCADE)",
+        *(f"INSERT INTO {name} VALUES (1)" for name in ("parent", "child", "grandchild")),
         "FLUSH BINARY LOGS",
     )
     earlier = inventory()
@@ -47,6 +51,7 @@ async def test_only_logged_changes_explain_a_difference(lab: Lab, flavor: Flavor
         "USE app",
         "INSERT INTO Filled VALUES (1)",
         "DELETE FROM app.deleted",
+        "DELETE FROM parent",
         "TRUNCATE truncated",
         "FLUSH BINARY LOGS",
         "RENAME TABLE renamed TO other",
@@ -60,9 +65,11 @@ async def test_only_logged_changes_explain_a_difference(lab: Lab, flavor: Flavor
     later = inventory()
 
     for copy, donor, is_newer, fault in ((later, earlier, True, "is empty"), (earlier, later, False, "has rows")):
-        suspects = differences(copy, donor)
-        assert len(suspects) == 9
+        with MysqlSession(key, connection) as session:
+            suspects = [with_parents(suspect, session.referenced_tables) for suspect in differences(copy, donor)]
+        assert len(suspects) == 12
         with closing(table_changes(key, earlier.before, later.after, connection, lambda: None)) as changes:
             (left,) = unexplained(suspects, changes, are_newer=is_newer)
         assert left.text.startswith(f"app.lost {fault}")
+        assert left.may_be_indirect == (binlog_format == "STATEMENT")
     assert all("cannot be read" in difference.text for difference in differences(replace(later, has_rows={}), later))

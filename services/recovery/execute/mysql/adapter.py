@@ -82,6 +82,7 @@ class MysqlSession(SqlSession):
     why_cannot_donate = queries.why_cannot_donate
     any_table = queries.any_table
     table_engines = tables.table_engines
+    referenced_tables = tables.referenced_tables
     have_rows = tables.have_rows
     clone_history = queries.clone_history
     clone_progress = queries.clone_progress

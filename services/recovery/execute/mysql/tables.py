@@ -38,6 +38,16 @@ def _rows(session: SqlSession, condition: str) -> Iterator[Row]:
         after = str(page[-1]["place"])
 
 
+def referenced_tables(session: SqlSession, table: Table) -> list[Table]:
+    # MariaDB shows the delete rules, in `referential_constraints`, only to accounts that may change the table.
+    select = (
+        "SELECT DISTINCT REFERENCED_TABLE_SCHEMA AS db, REFERENCED_TABLE_NAME AS name"  # noqa: S608
+        f" FROM information_schema.key_column_usage WHERE TABLE_SCHEMA = {literal(table.database)}"
+        f" AND TABLE_NAME = {literal(table.name)} AND REFERENCED_TABLE_NAME IS NOT NULL"
+    )
+    return [Table(str(row["db"]), str(row["name"])) for row in session.query(select, within=_TIMEOUT)[0]]
+
+
 def have_rows(session: SqlSession, tables: Sequence[Table]) -> dict[Table, bool]:
     probes = [f"SELECT 1 FROM {'.'.join(map(identifier, table))} LIMIT 1" for table in tables]  # noqa: S608
     answers = zip(tables, session.answers(probes, _TIMEOUT), strict=True)
