@@ -69,9 +69,16 @@ def missing_plugins(own: Iterable[AuthPlugin], of_primary: Iterable[AuthPlugin])
     return [plugin for plugin in own if plugin.name in needed and not plugin.active]
 
 
+TO_CACHING_SHA2: Final = (
+    "first give every channel TLS or GET_SOURCE_PUBLIC_KEY = 1, and every client the same, or their next login fails"
+    " (error 2061); then run ALTER USER ... IDENTIFIED WITH caching_sha2_password BY ..., with the same password"
+)
+"""How accounts leave `mysql_native_password` without an outage."""
+
+
 def plugin_remedy(name: str, series: tuple[int, ...]) -> str:
     """Return how accounts can log in to a server, of a series such as (8, 4), on which their plugin is not active."""
     if name != NATIVE_PASSWORD:
         return f"install {name} there, or lock these accounts on the primary"
-    change = "change them on the primary with ALTER USER ... IDENTIFIED WITH caching_sha2_password BY ..."
+    change = f"change them on the primary: {TO_CACHING_SHA2}"
     return f"restart it with {NATIVE_PASSWORD} = ON in its option file, or {change}" if series < (9, 0) else change

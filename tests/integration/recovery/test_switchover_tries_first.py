@@ -243,6 +243,8 @@ async def test_target_that_lacks_the_plugin_of_an_application_is_not_promoted(la
         refused = await switch_over(world)
         assert "legacy@% cannot log in there" in refused.error
         assert await is_writable(fleet["p"])
+        forced = await switch_over(world, force=True)
+        assert await is_writable(fleet["r1"]), told(forced)
     finally:
         world.executor.stop()
 

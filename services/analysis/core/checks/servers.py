@@ -26,7 +26,7 @@ from services.analysis.core.checks.variables import (
     set_variable,
     unlogged,
 )
-from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, missing_plugins, plugin_remedy
+from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, TO_CACHING_SHA2, missing_plugins, plugin_remedy
 from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, ORIGINS, USERS
 from services.shared.mysql.privileges import (
     READER_TASKS,
@@ -296,8 +296,7 @@ def _native_passwords(subject: Subject) -> Verdict:
         if plugin.name == NATIVE_PASSWORD and plugin.active:
             return Fault(
                 f"{NATIVE_PASSWORD} is the plugin of {plugin.named_accounts}",
-                remedy="before an upgrade, ALTER USER ... IDENTIFIED WITH caching_sha2_password BY ...;"
-                " a channel without TLS then needs GET_SOURCE_PUBLIC_KEY = 1",
+                remedy=f"before an upgrade, {TO_CACHING_SHA2}",
             )
     return None
 

@@ -33,7 +33,7 @@ from services.recovery.core.planned_work.moves import (
     Waiting,
     Workplace,
 )
-from services.recovery.core.planned_work.upgrades import require_logins
+from services.recovery.core.planned_work.upgrades import login_warnings, require_logins
 from services.recovery.core.positions import executed, lag_of, received, without
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.replicate_from import has_filters
@@ -258,7 +258,8 @@ def undrain(
         move = None if force else _return(place, entry, owner, await_restart=await_restart)
         if move is None:
             state = "is no longer drained" if force else "is in service"
-            return Store(place.work.without_drained(entry.endpoint), (f"{entry.endpoint} {state}",))
+            warnings = () if force else login_warnings(place, place.server(entry.endpoint))
+            return Store(place.work.without_drained(entry.endpoint), (f"{entry.endpoint} {state}", *warnings))
         if not isinstance(move, Waiting):
             return move
         waits.append(move)

@@ -11,7 +11,7 @@ from typing import Final
 
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.planned_work.moves import Inspect, Waiting, Workplace
-from services.shared.mysql.auth_plugins import missing_plugins, plugin_remedy
+from services.shared.mysql.auth_plugins import AuthPlugin, missing_plugins, plugin_remedy
 from services.shared.topology.instance import Instance
 
 _SEEN_BY_APPLICATIONS: Final = (
@@ -41,22 +41,33 @@ def inspect(place: Workplace, servers: Sequence[Instance]) -> Inspect | Waiting 
 
 
 def require_logins(place: Workplace, server: Instance, outcome: str) -> Inspect | Waiting | None:
-    """Refuse, with a text that starts with `outcome`, if accounts that work on the primary do not work on a server."""
+    """Refuse, with a text that starts with `outcome`, if accounts of the primary do not work on a newer series."""
     primary = place.primary
     if server.key == primary.key or not primary.reading.last_check_valid:
         return None
     if move := inspect(place, [server, primary]):
         return move
-    own, of_primary = place.software[server.key], place.software[primary.key]
-    assert own is not None
-    assert of_primary is not None
-    for plugin in missing_plugins(own.auth_plugins, of_primary.auth_plugins):
+    is_upgraded = primary.version_numbers[:2] < server.version_numbers[:2]
+    for plugin in _missing_plugins(place, server) if is_upgraded else ():
         raise WorkRefused(
             f"{outcome}, because {plugin.named_accounts} cannot log in to {_named(server)}: {plugin.name} is not active"
             f" there. They still can on the primary {_named(primary)}."
             f" To continue, {plugin_remedy(plugin.name, server.version_numbers)}; then repeat the command"
         )
     return None
+
+
+def login_warnings(place: Workplace, server: Instance) -> list[str]:
+    """Return a warning for each plugin that an inspected server lacks. It may never have had it, such as PAM."""
+    return [
+        f"warning: {plugin.named_accounts} cannot log in to {server.key}, because {plugin.name} is not active there"
+        for plugin in _missing_plugins(place, server)
+    ]
+
+
+def _missing_plugins(place: Workplace, server: Instance) -> list[AuthPlugin]:
+    own, of_primary = place.software.get(server.key), place.software.get(place.primary.key)
+    return [] if own is None or of_primary is None else missing_plugins(own.auth_plugins, of_primary.auth_plugins)
 
 
 def require_options(

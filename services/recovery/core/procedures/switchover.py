@@ -161,8 +161,11 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
         raise Abort(checks[primary.key].error)
     if not isinstance(of_target, PreflightResult):
         raise Abort(f"{plan.successor} cannot be promoted: {of_target.error if of_target else 'it was not checked'}")
-    if of_target.refused_logins:
-        raise Abort(f"{plan.successor} cannot be promoted: {of_target.refused_logins}")
+    if of_target.refused_logins and not run.terms.force:
+        raise Abort(
+            f"{plan.successor} cannot be promoted: {of_target.refused_logins};"
+            " `primacy switchover --force` promotes it without these accounts"
+        )
     if run.terms.start_replication and plan.successor not in primary.sources and not of_target.has_account:
         raise Abort(
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
