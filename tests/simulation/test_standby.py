@@ -165,3 +165,25 @@ def test_a_standby_leaves_and_joins_again_with_its_name() -> None:
             assert len((await primacy.call(PRIMARIES, primary_pb2.ListPrimariesRequest())).primaries) == 1
 
     run(script, REGIONS, standby_site="dc3", node_count=1)
+
+
+def test_the_plan_for_an_existing_standby_names_the_servers_that_are_replaced() -> None:
+    async def script(fleet: Fleet) -> None:
+        _, _, s1, s2 = fleet.clusters[0].members
+        primacy = fleet.workstation
+        assert await primacy.run("standby unset dr")
+        await asyncio.sleep(2)
+        s1.variables.assign("read_only", "OFF")
+        await fleet.application_in("dc3").write(s1.key)
+        s1.variables.assign("read_only", "ON")
+        await asyncio.sleep(2)
+
+        for is_plan in (False, True):
+            request = cluster_pb2.SetStandbyRequest(cluster="shop", standby="dr", rebuild=True, validate_only=is_plan)
+            effects = " ".join((await primacy.call(CLUSTERS, request)).declaration.effects)
+            assert ("already a standby" in effects) == is_plan
+            assert all(f"all data of {server.key} is replaced" in effects for server in (s1, s2))
+        for server in (s2, s1):
+            await primacy.insist(f"rebuild {server.key}")
+
+    run(script, REGIONS, standby_site="dc3", node_count=1)

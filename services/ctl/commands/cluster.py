@@ -6,6 +6,7 @@ import asyncio
 from typing import Annotated, Any, Final
 
 import typer
+from primacy.consensus.v1.cluster_pb2 import ClusterMember
 from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
@@ -220,6 +221,9 @@ async def set_standby(
         bool,
         typer.Option("--rebuild", help="Replace its data with a copy if it has taken writes; --plan lists them."),
     ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="With --rebuild on MariaDB: confirm that it has been a copy of the cluster.")
+    ] = False,
     reason: ReasonOption = "",
     plan: PlanOption = False,
 ) -> Exit:
@@ -237,6 +241,7 @@ async def set_standby(
         owner=requester(),
         reason=reason,
         rebuild=rebuild,
+        force=force,
         validate_only=plan,
     )
     response = await session.suite.leader(CLUSTERS.call(lambda stub: stub.SetStandby, request))
@@ -247,7 +252,15 @@ async def set_standby(
     for effect in declaration.effects:
         session.show_progress(line(effect))
     again = pb.SetStandbyRequest(cluster=declaration.cluster_id, standby=response.name, owner=requester(), rebuild=True)
+    copied = (ClusterMember.ROLE_DIVERGED, ClusterMember.ROLE_COPYING)
+    named = {response.to_rebuild, *(member.endpoint for member in declaration.members if member.role in copied)}
     while response.to_rebuild:
+        if response.to_rebuild not in named:
+            raise CtlError(
+                f"{response.to_rebuild} has diverged meanwhile, and was not replaced: check it with --plan, then repeat"
+                " the command",
+                Exit.REFUSED,
+            )
         await _rebuild_member(session, response.to_rebuild)
         response = await _when_idle(session, again)
     declaration.effects.append(f"{response.name} replicates from {cluster} again")

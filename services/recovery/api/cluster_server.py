@@ -14,8 +14,11 @@ from services.recovery.core.model.member import Pause
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.mysql.gtid import abbreviated
+from services.shared.runtime.authorization import RoleMissing
+from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.roles import Role
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.requests import words_from_request
 
@@ -88,6 +91,8 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
 
     async def SetStandby(self, request: pb.SetStandbyRequest, context: Any) -> pb.SetStandbyResponse:
         owner = _owner(fields_from_request(request, "cluster")["owner"])
+        if request.rebuild and not request.validate_only and not (caller := current_caller()).role.includes(Role.ADMIN):
+            raise RoleMissing(caller.name, "SetStandby with rebuild", caller.role.word, Role.ADMIN.word)
         standby = _stripped(words_from_request(request.standby, "standby", _LONGEST_NAME), "standby")
         outcome = await self._declarations.set_standby(
             request.cluster,
@@ -95,6 +100,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
             request.name and _name(request.name, "name"),
             owner,
             rebuild=request.rebuild,
+            force=request.force,
             dry_run=request.validate_only,
         )
         return pb.SetStandbyResponse(

@@ -18,7 +18,7 @@ from services.recovery.core.cluster.standbys import Standby, servers_in, standby
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Pause, RecordUpdate, Role
+from services.recovery.core.model.member import REPLACED, Member, Pause, RecordUpdate, Role
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.situation import instance_of
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
@@ -188,12 +188,21 @@ class Declarations:
             raise DeclarationRefused(f"another cluster has the name {name}: choose one with --name")
 
     async def set_standby(
-        self, cluster: str, named: str, name: str, owner: str, *, rebuild: bool = False, dry_run: bool
+        self,
+        cluster: str,
+        named: str,
+        name: str,
+        owner: str,
+        *,
+        rebuild: bool = False,
+        force: bool = False,
+        dry_run: bool,
     ) -> Outcome:
         """Make another cluster, or a branch of this one, a standby; attach it, if it is not attached yet.
 
         Args:
             rebuild: Accept servers that need a copy. The caller starts each rebuild, and repeats this request.
+            force: Accept them on MariaDB, whose GTIDs do not prove that they were a copy of the cluster.
 
         Raises:
             ObserveOnly, ChangeRefused: Its primary could not be made read-only; the record was not changed.
@@ -207,7 +216,8 @@ class Declarations:
         async def attempt() -> Outcome:
             record = self._idle(self._record(cluster))
             if standby := self._standby_named(record, named, name):
-                declaration = Declaration((f"{standby} is already a standby",))
+                replacements = await self._replacements(record, standby) if rebuild else []
+                declaration = Declaration((f"{standby} is already a standby", *replacements))
                 return await with_next_copy(Outcome(record.cluster_id, declaration, record), standby)
             known, other_id = self._joining(record, named)
             merged = self._state.primaries.get(other_id)
@@ -219,8 +229,9 @@ class Declarations:
             servers = [server for server in await self._read(record) if server.key not in {new.key for new in joining}]
             alias = self._state.alias_of(record)
             declaration = standby_declarations.standby(
-                record, alias, servers, joining, subcluster, merged and self._idle(merged), rebuild=rebuild
+                record, alias, servers, joining, subcluster, merged and self._idle(merged), rebuild=rebuild, force=force
             )
+            replacements = await self._replacements(record, subcluster, declaration.update.notes) if rebuild else []
             top = joining[0]
             is_copied = any(
                 note.endpoint == top.key and note.role is Role.DIVERGED for note in declaration.update.notes
@@ -232,7 +243,7 @@ class Declarations:
                 if not dry_run:
                     await self._change(ChangeRequest(ChangeKind.SET_READ_ONLY, top.key, owner=owner))
                     return await attempt()  # Only a reading from after its last write shows that it has nothing more.
-            effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
+            effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects, *replacements)
             outcome = await self._apply(record, replace(declaration, effects=effects), dry_run=dry_run)
             if dry_run or is_copied or standby_declarations.is_attached(top, servers):
                 return await with_next_copy(outcome, subcluster)
@@ -241,6 +252,17 @@ class Declarations:
             return await with_next_copy(Outcome(record.cluster_id, Declaration((*effects, effect)), stored), subcluster)
 
         return await self._repeating(attempt)
+
+    async def _replacements(self, record: PublishedPrimary, standby: str, notes: Sequence[Member] = ()) -> list[str]:
+        """Return an effect for each member whose data is to be replaced, also for absent and detached ones."""
+        members, snapshot = standby_declarations.needing_copy(record, standby, notes), self._state.snapshot
+        endpoints = (record.endpoint, *(member.endpoint for member in members))
+        known = (instance_of(snapshot, snapshot.known_as(endpoint)) for endpoint in endpoints)
+        primary, *servers = await asyncio.gather(*map(self._node.executor.read, known))
+        return [
+            standby_declarations.replacement(member, server, primary, self._state.alias_of(record))
+            for member, server in zip(members, servers, strict=True)
+        ]
 
     async def _next_copy(self, record: PublishedPrimary, standby: str) -> InstanceKey | None:
         """Return the member to rebuild next, once discovery has moved it into the cluster of the record."""

@@ -446,12 +446,16 @@ async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Fla
 
             assert "--rebuild" in await operator.run("standby set dr --of shop", code=1)
             assert "--rebuild" in await operator.run("rebuild {x} --cluster shop", code=1)
-            plan = " ".join((await operator.run("standby set dr --of shop --rebuild --plan")).split())
+            command = "standby set dr --of shop --rebuild"
+            if flavor is Flavor.MARIADB:
+                assert "--force" in await operator.run(command, code=1)
+                command += " --force"
+            plan = " ".join((await operator.run(f"{command} --plan")).split())
             assert f"all data of {y.endpoint} is replaced" in plan
             assert "exported and discarded" in plan
             assert await is_writable(x)
 
-            await operator.run("standby set dr --of shop --rebuild")
+            await operator.run(command)
 
             await operator.await_roles("shop", {"p": "primary", "x": "replica", "y": "replica"})
             await insert(p, 3)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
@@ -30,6 +30,7 @@ def standby(
     merged: PublishedPrimary | None,
     *,
     rebuild: bool = False,
+    force: bool = False,
 ) -> Declaration:
     """Put servers into a subcluster. With the first standby, the other members become one with the cluster's alias.
 
@@ -38,6 +39,7 @@ def standby(
         joining: A tree of servers, its top first.
         merged: The record of the cluster that they leave; None = there is none.
         rebuild: Servers that cannot follow with their data join as diverged, instead of being refused.
+        force: The operator confirms that MariaDB servers of another cluster were a copy of this one.
     """
     top, primary = joining[0], next((server for server in servers if server.server_uuid == record.server_uuid), None)
     if primary is None or not primary.writable:
@@ -51,7 +53,12 @@ def standby(
     if record.partner or (merged is not None and (merged.partner or merged.subclusters)):
         raise DeclarationRefused("a cluster with a co-primary has no standby, and a standby has neither of them")
     _require_reversible(primary, top, (*servers, *joining))
-    diverged = {} if is_attached(top, servers) else _diverged(primary, joining, alias, rebuild=rebuild)
+    diverged = set() if is_attached(top, servers) else _diverged(primary, joining, alias, rebuild=rebuild)
+    if diverged and primary.flavor is Flavor.MARIADB and record.member(top.server_uuid) is None and not force:
+        raise DeclarationRefused(
+            f"MariaDB's GTIDs do not prove that {top.key} has been a copy of {alias}, because unrelated clusters may"
+            f" use the same server IDs: check both names with --force --plan; --force then replaces all data of {name}"
+        )
 
     notes = {
         member.server_uuid: replace(member, subcluster=alias) for member in record.members if not member.subcluster
@@ -73,7 +80,6 @@ def standby(
 
     update = RecordUpdate(tuple(notes.values()), merged_cluster_id=merged.cluster_id if merged is not None else "")
     effects = [f"{server.key} belongs to {name}" for server in joining]
-    effects += (f"all data of {key} is replaced with a copy of {alias}; {why}" for key, why in diverged.items())
     if name != record.active_subcluster:
         effects.append(f"{name} follows the primary of {alias}, and is promoted only by request")
     if merged is not None:
@@ -116,8 +122,8 @@ def _why_no_gtid(server: Instance, primary: Instance) -> str:
     return why_no_gtid(server, next(iter(server.sources), primary.key), primary.flavor or Flavor.MYSQL)
 
 
-def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> dict[InstanceKey, str]:
-    """Return the joining servers that need a copy, with what it discards; refuse unless `rebuild` allows that."""
+def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> set[InstanceKey]:
+    """Return the joining servers that need a copy; refuse unless `rebuild` allows that."""
     top = joining[0]
     if obstacle := _why_other_data(top, primary):
         if not _have_common_history(top, primary):
@@ -129,9 +135,9 @@ def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, reb
                 f"{obstacle}: --rebuild exports what {alias} lacks, and replaces all data of"
                 f" {', '.join(str(server.key) for server in joining)} with a copy of {alias}"
             )
-        return {server.key: _discarded(server, primary) for server in joining}
+        return {server.key for server in joining}
     responding = (server for server in joining if rebuild and server.reading.last_check_valid)
-    return {server.key: _discarded(server, primary) for server in responding if extra_of(server, primary)}
+    return {server.key for server in responding if extra_of(server, primary)}
 
 
 def _why_other_data(server: Instance, primary: Instance) -> str:
@@ -139,6 +145,24 @@ def _why_other_data(server: Instance, primary: Instance) -> str:
     if extra is None:
         return f"{server.key} is at {server.executed_gtid_set}, with transactions that {primary.key} may lack"
     return f"{server.key} has {extra}, which {primary.key} lacks" if extra else why_cannot_catch_up(server, primary)
+
+
+def needing_copy(record: PublishedPrimary, name: str, notes: Iterable[Member] = ()) -> list[Member]:
+    """Return the members of a standby that `--rebuild` replaces, once the record has these notes."""
+    members = {member.server_uuid: member for member in (*record.members, *notes)}.values()
+    return [member for member in members if member.subcluster == name and member.role in (Role.DIVERGED, Role.COPYING)]
+
+
+def replacement(member: Member, server: Instance, primary: Instance, alias: str) -> str:
+    """Return the effect of a rebuild on a member, from new readings; refuse if it now has unrelated data."""
+    are_read = server.reading.last_check_valid and primary.reading.last_check_valid
+    has_own_data = member.role is Role.DIVERGED and server.executed_gtid_set
+    if are_read and has_own_data and not _have_common_history(server, primary):
+        raise DeclarationRefused(
+            f"{server.key} has never been a copy of {alias}: leave it out with `primacy forget {server.key}`"
+        )
+    discarded = _discarded(server, primary) if are_read else "what it would lose could not be read"
+    return f"all data of {server.key} is replaced with a copy of {alias}; {discarded}"
 
 
 def _discarded(server: Instance, primary: Instance) -> str:
@@ -151,7 +175,7 @@ def _discarded(server: Instance, primary: Instance) -> str:
 
 
 def _have_common_history(server: Instance, primary: Instance) -> bool:
-    """Return whether two servers know transactions of the same writer; a mistyped name must not cost a cluster."""
+    """Return whether two servers know transactions of the same writer. On MariaDB, only False is proof."""
 
     def writers(instance: Instance) -> Set[object]:
         if (state := instance.mariadb_gtid_state) is not None:
@@ -163,8 +187,7 @@ def _have_common_history(server: Instance, primary: Instance) -> bool:
 
 def next_to_rebuild(record: PublishedPrimary, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
     """Return a member of a standby that needs a copy, replicas before their sources; None: there is none."""
-    members = (member for member in record.members if member.subcluster == name)
-    keys = [snapshot.known_as(member.endpoint) for member in members if member.role in (Role.DIVERGED, Role.COPYING)]
+    keys = [snapshot.known_as(member.endpoint) for member in needing_copy(record, name)]
     return min(keys, key=lambda key: (*rebuild_order(snapshot, key), key), default=None)
 
 
