@@ -706,7 +706,8 @@ def test_queries_leave_out_what_a_version_has_not() -> None:
     assert "origins" not in queries(Dialect.for_server(MY, "5.7.44"), ())
     assert "variables_info" in queries(Dialect.for_server(MY, "8.0.11"), ())["origins"]
     assert "SYSTEM_VARIABLES" in queries(Dialect.for_server(MARIA, "10.6.1"), ())["origins"]
-    assert "users" not in queries(Dialect.for_server(MY, "8.4.0"), ("back\\slash",))
+    assert "users" not in queries(Dialect.for_server(MY, "8.4.0"), ("",))
+    assert "users" in queries(Dialect.for_server(MY, "8.4.0"), ("back\\slash",))
 
 
 def test_missing_account_for_a_former_primary_is_said_where_no_other_server_shows_one() -> None:
