@@ -51,8 +51,6 @@ class Effect(enum.Flag):
     FILLS = enum.auto()
     EMPTIES = enum.auto()
     DEFINES = enum.auto()
-    INDIRECT = enum.auto()
-    """Logged as a statement: its triggers, functions and views may write to tables that it does not name."""
 
 
 _ROWS: Final = Effect.FILLS | Effect.EMPTIES
@@ -74,7 +72,6 @@ class Difference:
         if_newer: What would explain it in a transaction that only the copy has.
         if_older: The same for one that only the donor had.
         parents: The tables from which a delete may cascade to it; cascades are not logged.
-        may_be_indirect: No transaction names a cause, but one that is `INDIRECT` can have been it.
     """
 
     table: Table
@@ -82,7 +79,6 @@ class Difference:
     if_newer: Effect = Effect.DEFINES
     if_older: Effect = Effect.DEFINES
     parents: frozenset[Table] = frozenset()
-    may_be_indirect: bool = False
 
 
 def stores_rows(engine: str) -> bool:
@@ -159,8 +155,6 @@ def unexplained(suspects: Sequence[Difference], changes: Iterable[TableChange], 
         if change not in seen:
             seen.add(change)
             left = [difference for difference in left if not _explains(change, difference, is_newer=are_newer)]
-            if change.effect is Effect.INDIRECT:
-                left = [replace(difference, may_be_indirect=bool(difference.if_newer & _ROWS)) for difference in left]
         if not left:
             break
     return left

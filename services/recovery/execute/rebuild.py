@@ -83,14 +83,11 @@ def compare(work: Work[CompareCommand]) -> StepResult:
                 faults = unexplained(faults, changes, are_newer=are_newer)
         except ExportFailed as error:
             doubt = f" (the transactions between the two could not be read: {error})"
-    listing = listed([fault.text for fault in faults])
-    # A copy without any row is a dump of the schema, whatever triggers there are.
-    if faults and not (all(fault.may_be_indirect for fault in faults) and any(copy.has_rows.values())):
+    if faults:
+        listing = listed([fault.text for fault in faults])
         return work.failed(f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}")
     volatile = volatile_tables(copy.engines)
     note = f"; MEMORY tables were not compared, and a restart empties them: {listed(volatile)}" if volatile else ""
-    if faults:
-        note += f"; check these, which only a trigger, function or view explains: {listing}"
     return work.done(f"it has the tables of {command.step.source}{note}")
 
 

@@ -65,10 +65,7 @@ def _changes(events: Iterable[Event]) -> Iterator[TableChange]:
         elif event.kind in _OF_ROWS:
             yield TableChange(_OF_ROWS[event.kind], *tables[event.body[:_TABLE_ID_SIZE]])
         elif event.kind == Kind.QUERY:
-            query = Query.parse(event)
-            yield from _of_statement(query)
-            if query.begins("INSERT|REPLACE|UPDATE|DELETE|WITH|SELECT|DO"):  # A function is logged as SELECT or DO.
-                yield TableChange(Effect.INDIRECT, "", "")
+            yield from _of_statement(Query.parse(event))
 
 
 def _of_statement(query: Query) -> list[TableChange]:

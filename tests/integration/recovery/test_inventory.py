@@ -71,5 +71,4 @@ async def test_only_logged_changes_explain_a_difference(lab: Lab, flavor: Flavor
         with closing(table_changes(key, earlier.before, later.after, connection, lambda: None)) as changes:
             (left,) = unexplained(suspects, changes, are_newer=is_newer)
         assert left.text.startswith(f"app.lost {fault}")
-        assert left.may_be_indirect == (binlog_format == "STATEMENT")
     assert all("cannot be read" in difference.text for difference in differences(replace(later, has_rows={}), later))
