@@ -66,12 +66,18 @@ async def has_rows(server: LabInstance, *numbers: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def managed(
-    fleet: Fleet, directory: Path, *others: LabInstance, withheld: str = "", damage: Sequence[str] = ()
+    fleet: Fleet,
+    directory: Path,
+    *others: LabInstance,
+    withheld: str = "",
+    damage: Sequence[str] = (),
+    first: Sequence[str] = (),
 ) -> AsyncIterator[Suite]:
     """Run a node; MySQL has the accounts of `primacy init`, and `withheld` is then run on the primary.
 
     Args:
         damage: MariaDB: statements that the rebuild hook runs on its copy, without logging them.
+        first: Statements for the primary, just before the node starts to watch it.
     """
     servers, credentials = {server.endpoint: server for server in (*fleet, *others)}, fleet.credentials
     settings = {
@@ -100,6 +106,7 @@ async def managed(
             await fleet.primary.execute(*filter(None, [withheld]))
         await insert(fleet.primary, 1)
         await fleet.caught_up()
+        await fleet.primary.execute(*first)
         suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
         if fleet.replicas:
             await suite.settled(fleet)
@@ -477,11 +484,10 @@ async def test_single_server_gets_its_first_replica(flavor: Flavor, tmp_path: Pa
         fleet, (blank,) = await lab.deploy("p", flavor=flavor), await lab.deploy("blank", flavor=flavor)
         p, repl = fleet.primary, fleet.credentials.replication
         await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
-        async with managed(fleet, tmp_path, blank) as suite, supervised(blank):
+        reset = "RESET BINARY LOGS AND GTIDS" if flavor is Flavor.MYSQL else "RESET MASTER"
+        async with managed(fleet, tmp_path, blank, first=[f"DROP USER {repl.user}", reset]) as suite, supervised(blank):
             operator, add = Operator(suite, fleet), f"add {blank.endpoint} --cluster {p.endpoint}"
             without_gtids = ("--gtid-mode=OFF",) if flavor is Flavor.MYSQL else ()
-            await p.execute(f"DROP USER {repl.user}")
-            await p.execute("RESET BINARY LOGS AND GTIDS" if flavor is Flavor.MYSQL else "RESET MASTER")
             await p.shutdown()
             await p.start("--skip-log-bin", *without_gtids)
 
