@@ -46,6 +46,16 @@ class Violation(enum.StrEnum):
     COPY_DISCARDS_WRITES = enum.auto()
     FOREIGN_CHANGE = enum.auto()
     NOT_REOPENED = enum.auto()
+    NO_COMMITS = enum.auto()
+    NOT_REJOINED = enum.auto()
+    LOSS_BEYOND_POLICY = enum.auto()
+    NOT_DURABLE = enum.auto()
+    DIVERGED_REPLICA = enum.auto()
+    STALE_LEADER = enum.auto()
+    NOT_DRAINED = enum.auto()
+    FALSE_OUTAGE = enum.auto()
+    BROKEN_PROMISE = enum.auto()
+    REFUSED_ADVICE = enum.auto()
     CRASH = enum.auto()
 
 

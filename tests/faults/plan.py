@@ -73,6 +73,8 @@ class Action(enum.StrEnum):
     KILL_AHEAD = enum.auto()
     KILL_AND_RESTART = enum.auto()
     KILL_IN_TRANSACTION = enum.auto()
+    KILL_AT_STATEMENT = enum.auto()
+    VANISH_AT_STATEMENT = enum.auto()
     STALL_LINK = enum.auto()
     RETURN_EMPTY = enum.auto()
     RETURN_FROM_SNAPSHOT = enum.auto()
@@ -87,6 +89,9 @@ class Action(enum.StrEnum):
     HANG_SERVICE = enum.auto()
     ISOLATE_NODE = enum.auto()
     HANG_QUORUM = enum.auto()
+    PAUSE_NODE = enum.auto()
+    SEPARATE_NODE = enum.auto()
+    BLIND_NODE = enum.auto()
 
     OPEN_TRANSACTION = enum.auto()
     READ_LOCK = enum.auto()
@@ -119,6 +124,9 @@ class Action(enum.StrEnum):
     KILL_SOURCE = enum.auto()
     CHANGE_REGION = enum.auto()
     LOSE_REGION = enum.auto()
+    PAUSE_CLUSTER = enum.auto()
+    MAKE_WRITABLE = enum.auto()
+    WRONG_COMMAND = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -226,6 +234,14 @@ ONLY_SIMULATED: Final = frozenset(
         Action.SPLIT,
         Action.CHANGE_REGION,
         Action.LOSE_REGION,
+        Action.PAUSE_NODE,
+        Action.SEPARATE_NODE,
+        Action.BLIND_NODE,
+        Action.KILL_AT_STATEMENT,
+        Action.VANISH_AT_STATEMENT,
+        Action.PAUSE_CLUSTER,
+        Action.MAKE_WRITABLE,
+        Action.WRONG_COMMAND,
     }
 )
 """Actions that no round on real servers has."""

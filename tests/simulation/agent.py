@@ -119,6 +119,7 @@ class Agent:
             return pb.AgentResult(error="its process is running")
         if action.HasField("fence"):
             self._set_gate(pb.Assignment.GATE_CLOSE)
+            server.stopped_process_id = server.process_id
             return pb.AgentResult(outcome="its process has ended")
         if not server.data.files:
             return pb.AgentResult(error="its binary log is gone")

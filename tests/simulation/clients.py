@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from services.gateway.clusters import Standing
@@ -13,12 +14,14 @@ from services.gateway.routing import ROUTES
 from services.shared.mysql.errors import MysqlError
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
-from tests.simulation.model.data import Transaction
-from tests.simulation.model.server import Server
+from tests.simulation.checker import Checker
+from tests.simulation.cluster import Write
 from tests.simulation.model.session import Account, Session, connect
 from tests.simulation.model.world import World
 from tests.simulation.node import Node
 
+SHORT_S: Final = 0.6
+"""The drain of a switchover gives a transaction a second, so a shorter one than this must complete."""
 _TIMEOUT_S: Final = 4.0
 _CONNECT_S: Final = 1.0
 _HOLD_S: Final = 0.02
@@ -103,7 +106,8 @@ class Application:
         host: str,
         account: Account,
         rows: itertools.count[int],
-        on_acknowledged: Callable[[Server, Transaction], None],
+        checker: Checker,
+        router: Router | None = None,
         overrides_until_s: float = 0.0,
     ) -> None:
         """Create it; until a time, each connection switches `tx_read_only` off for itself."""
@@ -112,7 +116,8 @@ class Application:
         self._host = host
         self._account = account
         self._rows = rows
-        self._on_acknowledged = on_acknowledged
+        self._checker = checker
+        self._router = router
         self._session: Session | None = None
         self.error_count = 0
 
@@ -120,10 +125,9 @@ class Application:
         if self._session is not None:
             self._session.close()
 
-    async def run(
-        self, endpoint: Callable[[], InstanceKey | None], pause_s: float, router: Router | None = None
-    ) -> None:
+    async def run(self, endpoint: Callable[[], InstanceKey | None], pause_s: float) -> None:
         """Write until cancelled; a router holds new connections during a drain."""
+        router = self._router
         chance = self._world.stream(f"{self._host} every {pause_s} s")
         while True:
             await asyncio.sleep(pause_s * chance.uniform(0.5, 1.5))
@@ -132,18 +136,32 @@ class Application:
             if (key := endpoint()) is not None:
                 await self.write(key)
 
-    async def write(self, key: InstanceKey, transfer_s: float = 0.0) -> None:
-        """Try to insert a row; after an error, the next attempt uses a new connection."""
-        session, row = self._session, next(self._rows)
+    async def write(self, key: InstanceKey, transfer_s: float = 0.0, length_s: float = 0.0) -> None:
+        """Try to insert a row; after an error, the next attempt uses a new connection.
+
+        Args:
+            transfer_s: How long a replica takes to receive the transaction.
+            length_s: How long it runs before its commit.
+        """
+        session, row, is_routed, has_begun = self._session, next(self._rows), self._router is not None, False
+
+        async def statement(session: Session) -> Write:
+            nonlocal has_begun
+            has_begun = True
+            if length_s:
+                await asyncio.sleep(length_s)
+            return Write.of(session.server, await session.server.write(session, row, transfer_s), is_routed=is_routed)
+
         try:
             if session is None or not session.is_open or session.server.key != key:
                 self.disconnect()
                 session = self._session = await connect(self._world, self._host, key, self._account, _CONNECT_S)
                 session.read_only &= self._world.now_s >= self._overrides_until_s
-            server = session.server
-            transaction = await session.execute(lambda: server.write(session, row, transfer_s), _TIMEOUT_S)
+            write = await session.execute(partial(statement, session), _TIMEOUT_S + length_s)
         except MysqlError:
             self.error_count += 1
             self.disconnect()
+            if session is not None and is_routed and has_begun and length_s < SHORT_S:
+                self._checker.on_interrupted(session.server)
         else:
-            self._on_acknowledged(server, transaction)
+            self._checker.on_acknowledged(write)

@@ -8,7 +8,7 @@ from typing import Final
 
 from services.shared.topology.key import InstanceKey
 from tests.simulation.model.data import Transaction, is_report
-from tests.simulation.model.server import Server
+from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 
@@ -21,18 +21,46 @@ class Write:
     """A write that a server has acknowledged to an application.
 
     Attributes:
-        was_published: The server was the published primary then.
-        in_shutdown: A normal shutdown ended its wait for a replica; a proof of no loss states that it assumes none.
-        after_restart: A restarted MariaDB acknowledged it alone, as its option file allows; see the same proof.
+        time_s: When the server had committed it. The other attributes describe that moment.
+        origin: What had last set `read_only` there.
+        replicated_sites: The sites of the other servers that had received it.
+        is_routed: The application has found the server through the router.
+        is_in_shutdown: A normal shutdown has ended its wait for a replica.
+        is_after_restart: The server still had the settings with which it had restarted.
+        is_on_replica: A privileged account has written it on a read-only replica, or on a server that is being rebuilt.
     """
 
+    row: int
     transaction: Transaction
     server: Server
     process_id: int
     time_s: float
-    was_published: bool
-    in_shutdown: bool
-    after_restart: bool
+    origin: Origin
+    replicated_sites: frozenset[str]
+    is_routed: bool
+    is_in_shutdown: bool
+    is_after_restart: bool
+    is_on_replica: bool
+
+    @classmethod
+    def of(cls, server: Server, transaction: Transaction, *, is_routed: bool) -> Write:
+        """Return the write of a transaction that a server has just committed."""
+        world, row = server.world, transaction.row
+        assert row is not None
+        holders = (other for other in world.servers if other is not server and other.data.has_received(transaction))
+        return cls(
+            row,
+            transaction,
+            server,
+            server.process_id,
+            world.now_s,
+            server.origin,
+            frozenset(world.sites[holder.host] for holder in holders),
+            is_routed,
+            server.is_shutting_down and server.release.shutdown_acknowledges,
+            server.origin is Origin.START and server.process_id > 1,
+            server.variables.read_only,
+        )
 
 
 @dataclass(eq=False)
@@ -44,8 +72,16 @@ class Cluster:
         cluster_id: Its ID in the directory; empty = it is not published.
         endpoint: Its primary there.
         writes: The ledger, by row.
+        routed: The writes of the application behind the router, which runs on the host `client`.
+        interrupted_s: When a short statement behind the router was last begun and not completed.
         owed: Rows that applications may rely on: the rightful primary acknowledged them while it had all earlier ones,
-            and neither a record nor a person has given them up.
+            and neither a promotion nor a person has given them up.
+        accepted: Rows that an operator has given up with a command.
+        given_up_by_sql: Rows that a server lacked when a person promoted it, or that it took while not published.
+        passed_over: Those of them that were owed; primacy must not adopt the server while a member has them.
+        touched: Members that a person has changed, and whose repair is therefore not owed.
+        forgotten: Members that are gone, and that an operator has removed.
+        replaced: Former primaries that have not been attached to a successor.
         destroyed: Rows of which a fault has destroyed every copy.
         strays: Members that primacy cannot know as such: they came back empty or under another address.
         split_s: When an operator cut it off from the first cluster.
@@ -62,6 +98,15 @@ class Cluster:
     epoch: int = 0
     writes: dict[int, Write] = field(default_factory=dict)
     owed: set[int] = field(default_factory=set)
+    routed: list[Write] = field(default_factory=list)
+    client: str = ""
+    interrupted_s: float = 0.0
+    accepted: set[int] = field(default_factory=set)
+    given_up_by_sql: set[int] = field(default_factory=set)
+    passed_over: set[int] = field(default_factory=set)
+    touched: set[Server] = field(default_factory=set)
+    forgotten: set[Server] = field(default_factory=set)
+    replaced: set[Server] = field(default_factory=set)
     destroyed: set[int] = field(default_factory=set)
     strays: list[Server] = field(default_factory=list)
     split_s: float = 0.0
@@ -71,6 +116,47 @@ class Cluster:
     @property
     def published(self) -> Server | None:
         return None if self.endpoint is None else self.world.server_at(self.endpoint)
+
+    @property
+    def routed_s(self) -> float:
+        return self.routed[-1].time_s if self.routed else 0.0
+
+    def promote(self, server: Server) -> None:
+        """Record that primacy has published a member."""
+        self.rightful, self.passed_over = server, set()
+        self.owed &= server.data.rows
+        self.strays = [stray for stray in self.strays if stray is not server]
+        self.touched.discard(server)
+        self.replaced.discard(server)
+
+    def promote_by_sql(self, server: Server) -> None:
+        """Record the decision of a person, who thereby gives up what the server lacks."""
+        self.rightful, self.passed_over = server, set() if server is self.published else self.owed - server.data.rows
+        self.given_up_by_sql |= self.writes.keys() - server.data.rows
+        self.owed &= server.data.rows
+
+    def accept(self, rows: set[int]) -> None:
+        self.accepted |= rows
+        self.owed -= rows
+
+    def own_rows(self, replica: Server) -> set[int]:
+        """Return the rows of a member that the primary lacks, and neither imports nor excludes with a filter."""
+        rows = replica.data.rows - self.rightful.data.rows
+        imported = {entry.row for entry in replica.data.history if entry.domain != replica.domain}
+        is_filtered = any(member.has_filter for member in self.members)
+        return {row for row in rows - imported if not (is_filtered and is_report(row))}
+
+    def has_diverged(self, replica: Server) -> bool:
+        """Return whether a member has or has received a transaction that the primary lacks, and does not import."""
+        received = (relayed.transaction for relayed in replica.data.relay_log)
+        extra = {*replica.data.history, *received}.difference(self.rightful.data.history)
+        if replica.release.mariadb:  # It resumes at a position, so it cannot fill a gap.
+            own, due = (
+                [entry for entry in server.data.history if entry.domain == server.domain]
+                for server in (replica, self.rightful)
+            )
+            extra.update(entry for entry, expected in zip(own, due, strict=False) if entry != expected)
+        return any(transaction.domain == replica.domain for transaction in extra)
 
     def standby_of(self, server: Server) -> str:
         """Return the standby that a member belongs to; empty = none."""
@@ -98,7 +184,7 @@ class Cluster:
             copies |= member.data.rows
             if member.running or member.release.keeps_relay_log:
                 copies |= {relayed.transaction.row for relayed in member.data.relay_log}
-        self.destroyed |= self.owed - copies
+        self.destroyed |= self.writes.keys() - copies
 
     @property
     def has_lost_upstream(self) -> bool:
@@ -124,19 +210,26 @@ class Cluster:
             if any(not is_report(row) for row in missing):  # A member with a filter may have been promoted.
                 yield f"{primary} lacks imported rows"
         for member in self.members:
-            if member is not primary and (member not in self.strays or self._has_returned(member)):
+            is_expected = not member.is_gone and (member not in self.strays or self._has_returned(member))
+            if member is not primary and is_expected:
                 yield from self._defects_of(member, primary)
 
     def _has_returned(self, stray: Server) -> bool:
         """Return whether a stray replicates again; the import that it had as the primary does not count."""
-        imported = [server.key for server in self.upstream.members] if self.upstream is not None else []
-        return stray.channel.replicates and not (stray.data.channel and stray.data.channel.source in imported)
+        return stray.channel.replicates and not self.imports_on(stray)
+
+    def imports_on(self, member: Server) -> bool:
+        """Return whether a member has a channel from the other cluster."""
+        sources = [server.key for server in self.upstream.members] if self.upstream is not None else []
+        return member.data.channel is not None and member.data.channel.source in sources
 
     def _defects_of(self, replica: Server, primary: Server) -> Iterator[str]:
         info = replica.data.channel
         if not replica.runs or info is None or not replica.channel.replicates:
             yield f"{replica} does not replicate"
             return
+        if replica.admits(Account.APPLICATION):
+            yield f"{replica} is writable"
         if not self._follows(replica, primary):
             yield f"{replica} follows {info.source.host}, which does not follow {primary}"
         due_s = self.world.now_s - _LAG_S - info.delay_s

@@ -22,6 +22,8 @@ _COPY_S: Final = 2.0
 class Witness(Protocol):
     """Sees each change by primacy at the moment when it takes effect."""
 
+    def before_sending(self, key: InstanceKey, token: int) -> None: ...
+
     def before_operation(self, session: Session, operation: Operation, recovery: Recovery | None) -> None: ...
 
     def before_copy(self, server: Server, copy: Data) -> None: ...
@@ -48,7 +50,7 @@ async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) ->
     server.kill()
     server.data = server.blank_data() if has_failed else donor.data.clone(old.server_uuid)
     server.data.server_uuid, server.data.persisted = old.server_uuid, old.persisted
-    server.data.channel_history = [(0.0, None)]
+    server.data.channel_history, server.has_lost_data = [(0.0, None)], has_failed
     if was_running:
         await asyncio.sleep(_COPY_S / 4)
         server.start()

@@ -21,7 +21,7 @@ TABLES: Final = {
     "recoveries": [kind.value for kind in RecoveryKind],
     "steps": [kind.value for kind in StepKind],
     "waivers": [waiver.name.lower() for waiver in Waiver],
-    "claims": ["failover", "promise", "proven_none", "bounded", "unknown", "remedy"],
+    "claims": ["promise", "proven_none", "bounded", "unknown"],
 }
 """What can be reached, by table. A row of the decision counts once per round: it applies again on each change."""
 

@@ -16,7 +16,6 @@ from tests.simulation.checker import Checker
 from tests.simulation.clients import Application, Router
 from tests.simulation.cluster import Cluster
 from tests.simulation.copies import RebuildHook
-from tests.simulation.coverage import Coverage
 from tests.simulation.model.data import ChannelInfo
 from tests.simulation.model.differences import RELEASES
 from tests.simulation.model.loop import START_S
@@ -45,7 +44,8 @@ class Fleet:
         self.world = world = World(scenario.seed, scenario.wan_delay_s)
         self.clusters: list[Cluster] = []
         self.agents: dict[Server, Agent] = {}
-        self.checker = Checker(world, scenario.policy.acts, self.clusters, Coverage())
+        self.nodes: list[Node] = []
+        self.checker = Checker(world, self.clusters, self.nodes, self.agents)
         self._chance = random.Random(f"fleet {scenario.seed}")
         self._rows = itertools.count(1)
         self._direct_clients: dict[Server, asyncio.Task[None]] = {}
@@ -61,8 +61,8 @@ class Fleet:
         self.installation.sites = SITES[-scenario.node_count :]
         self.installation.labels_query = scenario.labels_query
         self.installation.hook_points += ("post_failover",) if scenario.has_failover_hook else ()
-        self.nodes = self.checker.nodes = [Node(self.installation, site) for site in self.installation.sites]
-        self.workstation = Workstation(self.installation, self.nodes)
+        self.nodes += [Node(self.installation, site) for site in self.installation.sites]
+        self.workstation = Workstation(self.installation, self.nodes, self.checker)
         for name, members in specs.items():
             self._add_cluster(name, members)
 
@@ -185,20 +185,31 @@ class Fleet:
 
     # Applications.
 
-    def application_in(self, site: str) -> Application:
+    def application_in(self, site: str, router: Router | None = None) -> Application:
         host = f"application.{site}"
         self.world.sites[host] = site
         account = Account.PRIVILEGED if self.scenario.layout.privileged_clients else Account.APPLICATION
         until_s = START_S + self.scenario.overriding_s
-        return Application(self.world, host, account, self._rows, self.checker.on_acknowledged, until_s)
+        return Application(self.world, host, account, self._rows, self.checker, router, until_s)
 
     def _route_to(self, cluster: Cluster) -> None:
         site = self._chance.choice(SITES)
-        application = self.application_in(site)
-        router = Router(self.world, f"application.{site}", self.nodes, cluster.cluster_id)
+        cluster.client = f"application.{site}"
+        router = Router(self.world, cluster.client, self.nodes, cluster.cluster_id)
+        application = self.application_in(site, router)
         router.on_change = application.disconnect
         self.routed.append((router, application))
-        self.world.spawn(application.run(router.primary, _ROUTED_PAUSE_S, router))
+        self.world.spawn(application.run(router.primary, _ROUTED_PAUSE_S))
+
+    def write_once(
+        self, server: Server, *, transfer_s: float = 0.0, length_s: float = 0.0, routed: bool = False
+    ) -> None:
+        """Start one transaction on a connection of its own: from the site of the server, or through the router."""
+        router = self.routed[0][0] if routed else None
+        application = self.application_in(self.world.sites[self.clusters[0].client if routed else server.host], router)
+        if router is None or (router.primary() == server.key and not router.is_holding):
+            writing = self.world.spawn(application.write(server.key, transfer_s, length_s))
+            writing.add_done_callback(lambda _: application.disconnect())
 
     def write_directly(self, server: Server) -> None:
         """Start an application that writes to one address for as long as the server stays in its cluster."""

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
-from services.consensus.core.state.commands import Role
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from tests.faults.plan import Action
+from tests.simulation.clients import SHORT_S
 from tests.simulation.cluster import Cluster
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.data import Data
@@ -24,20 +25,48 @@ from tests.simulation.scenario import Event
 from tests.support.lab.topology import InstanceSpec
 
 _MOST_SERVERS: Final = 4
-_MUST_BE_REPLACED: Final = (
+_SUDDEN: Final = (
     Action.KILL,
     Action.SHUT_DOWN,
     Action.HANG,
     Action.VANISH,
-    Action.KILL_AHEAD,
-    Action.KILL_IN_TRANSACTION,
+    Action.CUT_SITE,
+    Action.KILL_AND_RESTART,
+    Action.FAILOVER,
+    Action.FREEZE_DISK,
 )
+"""Faults of the primary that a burst can precede."""
+_PLANNED: Final = (Action.SWITCHOVER, Action.DRAIN, Action.CHANGE_REGION)
+_WRONG_COMMANDS: Final = (
+    "read-only {other} off",
+    "read-only {other} off",
+    "read-only {primary} off",
+    "rebuild {other}",
+    "rebuild {primary}",
+    "rejoin {other}",
+    "rejoin {primary}",
+    "adopt {other}",
+    "failover {primary} --to {other}",
+    "failover {primary} --to {other}",
+    "switchover {primary} --to {other}",
+    "recover {primary}",
+    "replication restart {other}",
+    "replication repoint {other}",
+    "replication reset {other}",
+    "forget {primary}",
+)
+"""What an operator runs without looking. primacy must refuse what would do harm."""
 _OF_DEAD_PRIMARY: Final = (
     Action.FAILOVER,
     Action.DOWNTIME,
     Action.RECOVERIES_OFF,
     Action.POWER_CUT,
     Action.ADD_REPLICA,
+    Action.PAUSE_CLUSTER,
+    Action.MAKE_WRITABLE,
+    Action.WRONG_COMMAND,
+    Action.KILL_AT_STATEMENT,
+    Action.VANISH_AT_STATEMENT,
 )
 """Actions that are also possible while the primary is down."""
 
@@ -54,14 +83,20 @@ class Nemesis:
         self._chance = random.Random(event.seed)
         self._released = asyncio.Event()
         self._title = ""
+        self._target: Node | Server | None = None
 
     @property
     def is_kill(self) -> bool:
         return self._event.fault.action is Action.KILL
 
+    @property
+    def never_ends(self) -> bool:
+        return self._event.hold_s == math.inf and self._target is not None
+
     def release(self) -> None:
         """Let the fault end now."""
         self._released.set()
+        self._world.changed()
 
     async def run(self) -> None:
         fault, primary = self._event.fault, self._primary
@@ -75,12 +110,12 @@ class Nemesis:
         if fault.action.endswith("_agent") and primary not in self._fleet.agents:
             return
         if targets:
-            target = self._chance.choice(targets)
-            self._title = f"{fault.action} {target}"
+            target = self._target = self._chance.choice(targets)
+            if self._fleet.scenario.has_bursts and primary.runs and not fault.action.hits_nodes:
+                await self._burst(primary)
+            self._title = f"{fault.action} {target}{' for ever' if self.never_ends else ''}"
             self._world.note(self._title)
             self._checker.coverage.count("faults", str(fault))
-            if fault.action in _MUST_BE_REPLACED and not fault.secondary:
-                self._checker.expect_failover(self._cluster)
             self._checker.on_fault()
             await getattr(self, fault.action)(target)
             self._changed()
@@ -96,11 +131,46 @@ class Nemesis:
     async def held(self) -> None:
         """Wait until the fault is to end."""
         self._changed()
-        if self._event.hold_s is not None:
+        if self.never_ends and isinstance(self._target, Server):
+            self._target.is_gone = True
+        elif self._event.hold_s is not None:
             self._world.loop.call_later(self._event.hold_s, self.release)
         await self._released.wait()
         self._world.note(f"end of {self._title}")
         self._checker.on_fault()
+
+    async def _burst(self, primary: Server) -> None:
+        """Let applications write just before a fault: in long transactions, and so much that replicas fall behind."""
+        fault, chance = self._event.fault, random.Random(f"burst {self._event.seed}")
+        if fault.action in _PLANNED:
+            for length_s in (chance.uniform(0.1, SHORT_S - 0.1), *chance.sample((0, 0.3, 3), 2)):
+                self._fleet.write_once(primary, length_s=length_s, routed=True)
+        elif fault.action in _SUDDEN and not fault.secondary:
+            replicas = [member for member in self._cluster.members if member is not primary]
+            stalls, length_s = ExitStack(), chance.uniform(0.02, 0.4)
+            for replica in replicas if chance.random() < 0.8 else chance.sample(replicas, max(len(replicas) - 1, 0)):
+                stalls.enter_context(self._world.cut((primary.host, replica.host)))
+            for _ in range(chance.choice((3, 3, 6, 25))):
+                self._fleet.write_once(primary, length_s=chance.uniform(0, 1.2 * length_s))
+            await asyncio.sleep(length_s)
+            self._world.loop.call_later(0.02, stalls.close)
+
+    async def _at_statement(self, spring: Callable[[str, InstanceKey, int], object]) -> bool:
+        """Call a function between the check of the lease and one of the next statements; return whether it was."""
+        only = self._chance.choice(("", "SetReadOnly"))  # These statements move the role.
+        left_count = self._chance.choice((1, 1, 2, 2, 3) if only else (1, 2, 3, 4, 5, 6, 7, 8, 10, 12))
+
+        def trap(host: str, key: InstanceKey, token: int, statement: str) -> None:
+            nonlocal left_count
+            if only in ("", statement) and (left_count := left_count - 1) == 0:
+                self._world.note(f"{self._event.fault.action} strikes at a statement to {key.host}")
+                spring(host, key, token)
+                self._changed()
+
+        self._world.traps.append(trap)
+        await self._world.until(lambda: left_count <= 0 or self._released.is_set())
+        self._world.traps.remove(trap)
+        return left_count <= 0
 
     # Servers.
 
@@ -137,10 +207,42 @@ class Nemesis:
 
     async def kill_in_transaction(self, primary: Server) -> None:
         """Kill a primary while its replicas receive a large transaction, behind which others have queued."""
-        batch = self._fleet.application_in(self._world.sites[primary.host])
-        self._world.spawn(batch.write(primary.key, transfer_s=1.5))
+        self._fleet.write_once(primary, transfer_s=1.5)
         await asyncio.sleep(self._chance.uniform(0.2, 1))
         await self.kill(primary)
+
+    async def kill_at_statement(self, _: Server) -> None:
+        """Kill the server to which primacy is sending a statement."""
+        victims: list[Server] = []
+
+        def kill(_: str, key: InstanceKey, __: int) -> None:
+            victims.extend(filter(None, [self._world.server_at(key)]))
+            for victim in victims:
+                self._world.loop.call_later(self._chance.choice((0, 0.001)), victim.kill)
+
+        if await self._at_statement(kill):
+            await asyncio.sleep(0.002)
+            await self.held()
+            for victim in victims:
+                victim.start()
+
+    async def vanish_at_statement(self, _: Server) -> None:
+        """Cut a server off when a statement of primacy has arrived there, and before its answer."""
+        with ExitStack() as cuts:
+
+            def cut(host: str, key: InstanceKey, _: int) -> None:
+                arrival_s = 1.01 * self._world.delay_s(host, key.host)
+                self._world.loop.call_later(arrival_s, cuts.enter_context, self._world.cut(key.host))
+
+            if await self._at_statement(cut):
+                await asyncio.sleep(0.05)
+                await self.held()
+
+    async def blip(self, server: Server) -> None:
+        """Cut a server off for less than the failure timeout."""
+        with self._world.cut(server.host):
+            self._changed()
+            await asyncio.sleep(self._chance.uniform(1, 3.5))
 
     async def hang(self, server: Server) -> None:
         server.hung = True
@@ -258,6 +360,39 @@ class Nemesis:
         with self._world.cut(node.host):
             await self.held()
 
+    async def pause_node(self, _: Node) -> None:
+        """Stop the leader, or only its recovery, after it has checked its lease for a statement."""
+        tokens: list[int] = []
+        with ExitStack() as stops:
+
+            def pause(host: str, _: InstanceKey, token: int) -> None:
+                processes = next(node for node in self._fleet.nodes if node.host == host).processes
+                for service in self._chance.choice((list(Service), [Service.RECOVERY])):
+                    stops.enter_context(processes[service].stopped())
+                tokens.append(token)
+
+            if await self._at_statement(pause):
+                await self.held()
+                self._checker.after_pause(tokens[0])
+
+    async def separate_node(self, _: Node) -> None:
+        """Cut the leader off from the other nodes at a statement; it still reaches the servers."""
+        with ExitStack() as cuts:
+
+            def separate(host: str, _: InstanceKey, __: int) -> None:
+                for node in self._fleet.nodes:
+                    cuts.enter_context(self._world.cut((host, node.host)))
+
+            if await self._at_statement(separate):
+                await self.held()
+
+    async def blind_node(self, node: Node) -> None:
+        """Cut a node off from the primary, or from all servers."""
+        with ExitStack() as cuts:
+            for server in self._chance.choice(([self._primary], self._cluster.members)):
+                cuts.enter_context(self._world.cut((node.host, server.host)))
+            await self.held()
+
     # Clients.
 
     async def read_lock(self, server: Server, lock: Lock = Lock.GLOBAL_READ) -> None:
@@ -318,13 +453,30 @@ class Nemesis:
         if await self._world.until(lambda: all(dump.sent == len(server.data.history) for dump in server.replicas), 1):
             server.data.purge()
 
+    async def wrong_command(self, primary: Server) -> None:
+        other = self._chance.choice([member for member in self._cluster.members if member is not primary] or [primary])
+        await self._primacy.run(self._chance.choice(_WRONG_COMMANDS).format(primary=primary.key, other=other.key))
+
+    async def make_writable(self, primary: Server) -> None:
+        """Switch `read_only` off by SQL on another server, by preference on one that was replaced."""
+        running = [member for member in self._cluster.members if member.runs and member is not primary]
+        if others := [member for member in running if member in self._cluster.replaced] or running:
+            server = self._chance.choice(others)
+            self._world.note(f"an operator makes {server} writable")
+            _open(server)
+            self._cluster.touched.add(server)
+            if server.data.channel is None:
+                self._checker.on_promoted_by_hand(server)
+
     async def stop_replication(self, replica: Server) -> None:
+        self._cluster.touched.add(replica)
         replica.spawn(replica.channel.stop(receiver=True, applier=True))
 
     async def set_read_only(self, primary: Server) -> None:
         """Make the primary read-only by SQL, and forget about it."""
         primary.variables.assign("read_only", "ON")
         primary.origin = Origin.PERSON
+        self._cluster.touched.add(primary)
 
     async def follow_former_primary(self, replica: Server) -> None:
         """Point a replica to a server that has been replaced, as a script with an outdated address does."""
@@ -335,6 +487,7 @@ class Nemesis:
         replica = replica if replica in replicas else next(iter(replicas), replica)
         if source is not None and replica in replicas and await remove_channel(replica):
             self._fleet.attach(replica, source)
+            self._cluster.touched |= {replica}
 
     async def add_replica(self, primary: Server) -> None:
         """Add a fresh clone, which has no binary log from before."""
@@ -355,11 +508,12 @@ class Nemesis:
     @asynccontextmanager
     async def _hands_off(self, begin: str, end: str) -> AsyncIterator[bool]:
         """Run two commands around a block; yield whether the first was accepted."""
-        self._checker.hands_off_count += 1  # A command that is not answered may take effect all the same.
-        is_accepted = await self._primacy.run(begin)
-        yield is_accepted
-        await self._primacy.insist(end)
-        self._checker.hands_off_count -= 1
+        yield await self._primacy.run(begin)
+        await self._primacy.insist(end)  # A command that is not answered may take effect all the same.
+
+    async def pause_cluster(self, _: Server) -> None:
+        async with self._hands_off(f"pause {self._cluster.cluster_id}", f"resume {self._cluster.cluster_id}"):
+            await self.held()
 
     async def downtime(self, server: Server) -> None:
         async with self._hands_off(f"downtime begin {server.key}", f"downtime end {server.key}"):
@@ -421,6 +575,7 @@ class Nemesis:
         """End what is left of planned work, so that the remedies of its servers are printed."""
         for entry in health_of(self._fleet).planned_work.drained:
             await self._primacy.insist(f"undrain {entry.endpoint} --force")
+        self._checker.orders.end_planned_work()
 
     async def promote_by_sql(self, replica: Server) -> None:
         """Replace a dead primary by hand. In half of the cases, recoveries are off meanwhile."""
@@ -456,29 +611,27 @@ class Nemesis:
         has_writer = any(member.admits(Account.APPLICATION) for member in members)
         if has_writer or self._checker.open_recoveries or replica not in members or replica in self._cluster.strays:
             return
-        # A former primary that has not rejoined needs `primacy pause`; see docs/how-to/by-hand.md.
-        is_replaced = self._checker.roles.get(str(replica.key)) in (Role.DEPOSED, Role.FENCED, Role.DIVERGED)
-        if not (is_replaced or replica.channel.is_stopped) and await self._detach(replica):
+        if await self._detach(replica):
             self._world.note(f"an operator promotes {replica}")
             self._checker.on_promoted_by_hand(replica)
             self._fleet.write_directly(replica)
             for member in members if moves_others else ():
                 if member is not replica and member.data.channel and await remove_channel(member):
-                    self._checker.end_claims_about(member)  # On MariaDB, the start of its applier lifts a fence.
+                    self._cluster.touched.add(member)
                     self._fleet.attach(member, replica)
 
     async def _detach(self, server: Server) -> bool:
         """Remove replication from a server, and make it writable."""
+        self._cluster.touched.add(server)
         if is_detached := await remove_channel(server):
-            server.variables.assign("read_only", "OFF")
-            server.variables.tx_read_only = server.variables.offline_mode = server.variables.source_enabled = False
-            server.origin = Origin.PERSON
+            _open(server)
         return is_detached
 
     async def split(self, replica: Server) -> None:
         """Cut a replica off on purpose, as the primary of a new application."""
         if self._is_spare(replica) and await self._detach(replica):
             self._cluster.members.remove(replica)
+            self._cluster.touched.discard(replica)
             branch = Cluster(self._world, f"branch of {replica}", [replica], replica, split_s=self._world.now_s)
             self._fleet.clusters.append(branch)
             self._fleet.write_directly(replica)
@@ -505,6 +658,13 @@ class Nemesis:
         )
         is_needed = len(self._cluster.members) < 3 or has_replicas or self._checker.open_recoveries
         return replica.channel.replicates and replica is not self._cluster.rightful and not is_needed
+
+
+def _open(server: Server) -> None:
+    """Make a server writable by SQL."""
+    server.variables.assign("read_only", "OFF")
+    server.variables.tx_read_only = server.variables.offline_mode = server.variables.source_enabled = False
+    server.origin = Origin.PERSON
 
 
 async def remove_channel(server: Server) -> bool:

@@ -35,15 +35,16 @@ def is_promising(fleet: Fleet) -> bool:
     """Return whether all nodes call the first cluster healthy, and its readiness is proven, not merely accepted."""
     checker, cluster = fleet.checker, fleet.clusters[0]
     is_ready = condition_of(fleet, Condition.TYPE_FAILOVER_READY).status == Condition.STATUS_TRUE
-    return is_ready and checker.is_allowed_to_act and all(checker.is_healthy(cluster, node) for node in fleet.nodes)
+    return (
+        is_ready
+        and not checker.orders.may_be_hands_off
+        and all(checker.is_healthy(cluster, node) for node in fleet.nodes)
+    )
 
 
-async def kill_any_server(fleet: Fleet) -> None:
+async def kill_any_server(fleet: Fleet, chance: random.Random) -> None:
     """Kill one server of a cluster that is whole and healthy, most often the primary."""
-    cluster, chance = fleet.clusters[0], random.Random(f"promise {fleet.scenario.seed}")
-    primary = cluster.published
-    if primary is None or not is_promising(fleet) or next(cluster.defects(), "") or fleet.checker.open_recoveries:
-        return
+    primary = fleet.clusters[0].rightful
     replicas = direct_replicas(fleet, primary)
     # The model's MariaDB never reaches its timeout while clients give up earlier.
     times_out = primary.variables.source_enabled and primary.variables.timeout_s < NO_FALLBACK.total_seconds()
@@ -82,7 +83,7 @@ async def kill_as_announced(fleet: Fleet, victim: Server, ahead: Server) -> None
 
     def commits() -> bool:
         newest = next(reversed(cluster.writes.values()), None)
-        is_new = newest is not None and newest.time_s > checker.last_fault_s + 0.1
+        is_new = newest is not None and newest.time_s > checker.truth.last_fault_s + 0.1
         return is_new and cluster.published is not victim and not checker.open_recoveries
 
     await world.until(commits, _FAILOVER_S)

@@ -1,17 +1,70 @@
-"""Checks the commands in remedies with the parser of the command line."""
+"""Reads commands with the parser of the real command line, and finds them in remedies."""
 
 from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
 
 import typer
 
-from services.ctl.app import app
+from services.ctl.app import TASKS, app
+from services.shared.topology.remedy import actions_of
 
 _COMMAND: Final = re.compile(r"`primacy ([^`]+)`")
+_ONLY_SHOW: Final = frozenset(
+    {*TASKS["See the state of clusters"], *TASKS["Investigate a problem"], "plan", "show", "list", "export"}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A parsed command line.
+
+    Attributes:
+        name: Its words before the arguments, such as `policy set`.
+        target: Its first argument; empty = it has none.
+        values: All arguments and options, by the name of their parameter.
+    """
+
+    name: str
+    target: str
+    values: Mapping[str, Any]
+
+    @property
+    def changes_something(self) -> bool:
+        return _ONLY_SHOW.isdisjoint(self.name.split()) and not self.values.get("plan")
+
+
+@cache
+def root() -> Any:
+    """Return the command `primacy`."""
+    return typer.main.get_command(app)
+
+
+def _resolve(line: str) -> tuple[str, Any, list[str]]:
+    command, names, words = root(), [], shlex.split(line)
+    while hasattr(command, "commands"):
+        names.append(words.pop(0))
+        command = command.commands[names[-1]]
+    return " ".join(names), command, words
+
+
+def parse(line: str) -> Command:
+    """Return the command of the words after `primacy`, or raise the error of its parser."""
+    name, command, words = _resolve(line)
+    values = command.make_context("primacy", words).params
+    first = next((parameter.name for parameter in command.params if parameter.param_type_name == "argument"), "")
+    return Command(name, values.get(first) or "", values)
+
+
+def with_reason(line: str) -> str:
+    """Return a line with a `--reason`, if it has none and its command requires one."""
+    is_required = any(parameter.required and parameter.name == "reason" for parameter in _resolve(line)[1].params)
+    return f"{line} --reason simulation" if is_required and "--reason" not in line else line
 
 
 def commands_in(remedy: str) -> list[str]:
@@ -19,16 +72,25 @@ def commands_in(remedy: str) -> list[str]:
     return _COMMAND.findall(remedy)
 
 
+def alternatives(remedy: str) -> list[tuple[str, ...]]:
+    """Return the commands of each action in a remedy, without those that only show something.
+
+    A command that the parser rejects is included: the operator tries it.
+    """
+    actions = map(commands_in, actions_of(remedy))
+    return [tuple(line for line in lines if why_rejected(line) or parse(line).changes_something) for lines in actions]
+
+
 @cache
-def why_not_runnable(remedy: str) -> str:
-    """Return the error for the first command that cannot be pasted into a shell as it is; empty if all can."""
-    for line in commands_in(remedy):
-        command: Any = typer.main.get_command(app)
-        words = shlex.split(line)
-        try:
-            while hasattr(command, "commands"):
-                command = command.commands[words.pop(0)]
-            command.make_context("primacy", words)
-        except Exception as error:  # noqa: BLE001  Typer does not export the errors of its parser.
-            return f"`primacy {line}` is not accepted by the command line: {error!r}"
+def why_rejected(line: str) -> str:
+    """Return why a command cannot be pasted into a shell as it is; empty if it can."""
+    try:
+        parse(line)
+    except Exception as error:  # noqa: BLE001  Typer does not export the errors of its parser.
+        return f"`primacy {line}` is not accepted by the command line: {error!r}"
     return ""
+
+
+def why_not_runnable(remedy: str) -> str:
+    """Return the error for the first command of a remedy that the parser rejects; empty if there is none."""
+    return next(filter(None, map(why_rejected, commands_in(remedy))), "")

@@ -2,13 +2,15 @@
 
 Layouts, policies and actions are those of `make faults`. Each seed first draws a subset of the actions, so that a few
 of them meet often (Groce et al., "Swarm Testing", 2012). Circumstances that need several faults in a certain order are
-too rare even so: three of four blocks of seeds have a `Theme`.
+too rare even so, so the seeds take turns among the `Family`s.
 """
 
 from __future__ import annotations
 
 import enum
+import math
 import random
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -17,12 +19,8 @@ from tests.faults.plan import POLICIES, Action, Agents, Fault, Policy, weighted
 from tests.support.sites import Layout, OptionFile, SemiSync
 
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
-_CASCADE_EVERY: Final = 10
-_BLOCK: Final = 1000
 _THREE_NODES: Final = 0.1
 """The share of the rounds that have three nodes without needing them."""
-RARE_ROW_SEEDS: Final = range(430_000, 440_000)
-PLANNED_WORK_SEEDS: Final = range(900_000, 1_000_000)
 _TOPOLOGIES: Final = {
     "p@dc1 -> r1@dc2 r2@dc3": 10,
     "p@dc1 -> r1@dc2": 3,
@@ -61,6 +59,14 @@ _OF_PRIMARY: Final = (
     Action.RECOVERIES_OFF,
     Action.DOWNTIME,
     Action.RESTART_IN_DOWNTIME,
+    Action.BLIP,
+    Action.KILL_AT_STATEMENT,
+    Action.PAUSE_NODE,
+    Action.SEPARATE_NODE,
+    Action.BLIND_NODE,
+    Action.PAUSE_CLUSTER,
+    Action.MAKE_WRITABLE,
+    Action.WRONG_COMMAND,
 )
 _OF_REPLICA: Final = (
     Action.HANG,
@@ -89,6 +95,25 @@ FAULTS: Final = (
     *(Fault(action) for action in _OF_PRIMARY),
     *(Fault(action, secondary=True) for action in _OF_REPLICA),
 )
+_FAILURES: Final = {
+    Action.KILL: 6,
+    Action.VANISH: 3,
+    Action.HANG: 2,
+    Action.SHUT_DOWN: 1,
+    Action.KILL_IN_TRANSACTION: 1,
+    Action.KILL_AND_RESTART: 1,
+    Action.RETURN_FROM_SNAPSHOT: 1,
+    Action.FAILOVER: 1,
+}
+_WEAKNESSES: Final = {
+    Fault(Action.KILL, secondary=True): 2,
+    Fault(Action.KILL_AND_RESTART, secondary=True): 1,
+    Fault(Action.VANISH, secondary=True): 1,
+    Fault(Action.STALL_LINK, secondary=True): 2,
+    Fault(Action.STOP_REPLICATION, secondary=True): 1,
+    Fault(Action.READ_LOCK, secondary=True): 1,
+    Fault(Action.LONG_STATEMENT, secondary=True): 2,
+}
 _FREQUENT: Final = (
     Action.PROMOTE_BY_SQL,
     Action.POWER_CUT,
@@ -99,12 +124,8 @@ _FREQUENT: Final = (
 """Actions that move or hide a role. Most faults of the product need one of them, so more seeds have them."""
 
 
-IMPORT_SEEDS: Final = range(1_000_000, 1_100_000)
-"""Rounds in which the primary imports from another cluster; their faults are those of any other seed."""
 _NOT_WITH_IMPORTS: Final = (Action.MOVE_TO_OTHER_CLUSTER, Action.SPLIT)
 
-STANDBY_SEEDS: Final = range(1_100_000, 1_200_000)
-"""Rounds in which the servers in dc3 are the standby `dr`."""
 _WITH_STANDBY: Final = {
     "p@dc1 -> r1@dc2 s1@dc3(s2@dc3)": 5,
     "p@dc1 -> r1@dc1 r2@dc2 s1@dc3(s2@dc3 s3@dc3)": 3,
@@ -122,17 +143,25 @@ class Imports(enum.Enum):
     ACCEPTED = enum.auto()
 
 
-class Theme(enum.IntEnum):
-    """What the rounds of a block of 1,000 seeds have in common. The blocks repeat in this order."""
+class Family(enum.StrEnum):
+    """What a round is about; the function that draws it says more."""
 
-    NONE = 0
-    PROMOTION_BY_HAND = 1
-    RETURN_OF_PRIMARY = 2
-    POWER_CUT_AFTER_PROMOTION = 3
+    ANY = enum.auto()
+    LOSS = enum.auto()
+    GATES = enum.auto()
+    LEASE = enum.auto()
+    MISTAKES = enum.auto()
+    PROMOTION_BY_HAND = enum.auto()
+    RETURN_OF_PRIMARY = enum.auto()
+    POWER_CUT = enum.auto()
+    RARE_ROWS = enum.auto()
+    PLANNED_WORK = enum.auto()
+    IMPORT = enum.auto()
+    STANDBY = enum.auto()
 
     @classmethod
-    def of(cls, seed: int) -> Theme:
-        return cls(seed // _BLOCK % len(cls))
+    def of(cls, seed: int) -> Family:
+        return list(cls)[seed % len(cls)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +170,7 @@ class Event:
 
     Attributes:
         pause_s: Time before it, since the previous event.
-        hold_s: How long it lasts; None = until all faults end.
+        hold_s: How long it lasts; None = until all faults end, infinite = for ever.
         seed: For its own choices, which stay the same when other events are removed.
     """
 
@@ -166,6 +195,8 @@ class Scenario:
         last_pause_s: Time from the last event until all faults end.
         import_channel: The name of the channel from the other cluster; empty = the default channel.
         labels_query: Discovery's setting; if there is one, host names give no site.
+        has_bursts: Applications write concurrently and in long transactions just before a fault of the primary.
+        outlasts_repairs: A fault without a length ends only when primacy owes no repair.
         node_count: 3, or 1 in dc3; a round then costs a third.
         has_failover_hook: The nodes call a hook after each failover.
     """
@@ -188,6 +219,8 @@ class Scenario:
     standby_site: str = ""
     import_channel: str = ""
     node_count: int = 3
+    has_bursts: bool = False
+    outlasts_repairs: bool = False
 
     @property
     def has_other_cluster(self) -> bool:
@@ -230,24 +263,31 @@ class Scenario:
             "privileged clients": layout.privileged_clients,
             "which override tx_read_only": self.overriding_s,
             "stale clients": self.has_stale_clients,
+            "bursts": self.has_bursts,
             "no block period": self.flaps,
             f"{self.wan_delay_s * 1000:g} ms between sites": self.wan_delay_s,
         }
         return "; ".join(text for text, is_present in features.items() if is_present)
 
 
-def draw(seed: int) -> Scenario:
-    """Return the scenario of a seed."""
-    scenario = _draw_family(seed)
+def draw(seed: int, family: Family | None = None) -> Scenario:
+    """Return the scenario of a seed; without a family, the seeds take turns."""
+    family = family or Family.of(seed)
+    scenario = _FAMILIES[family](_draw_freely(seed), random.Random(f"{family} {seed}"))
+    scenario = _after_failover(scenario, random.Random(f"history {seed}"))
     has_three = scenario.needs_three_nodes or random.Random(f"nodes {seed}").random() < _THREE_NODES
     return replace(scenario, node_count=3 if has_three else 1)
 
 
-def _draw_family(seed: int) -> Scenario:
-    scenario = _draw_with_theme(seed)
-    if seed in STANDBY_SEEDS:
-        return _with_standby(scenario, random.Random(f"standby {seed}"))
-    return _with_import(scenario, random.Random(f"import {seed}")) if seed in IMPORT_SEEDS else scenario
+def _after_failover(scenario: Scenario, chance: random.Random) -> Scenario:
+    """Let some clusters have had a failover, whose old primary has returned and may have diverged."""
+    is_possible = scenario.flaps and scenario.policy is Policy.DEFAULT and scenario.layout.topology.count("@") > 2
+    if not (is_possible and scenario.events and chance.random() < 0.5):
+        return scenario
+    first, *others = scenario.events
+    mistakes = [_event(chance, Action.MAKE_WRITABLE, 3)] if chance.random() < 0.3 else []
+    events = (_event(chance, Action.KILL, 2, 1), *mistakes, replace(first, pause_s=first.pause_s + 6), *others)
+    return replace(scenario, events=events)
 
 
 def _with_import(scenario: Scenario, chance: random.Random) -> Scenario:
@@ -291,27 +331,90 @@ def _with_standby(scenario: Scenario, chance: random.Random) -> Scenario:
     )
 
 
-def _draw_with_theme(seed: int) -> Scenario:
-    scenario, chance = _draw_freely(seed), random.Random(f"theme {seed}")
-    if seed in RARE_ROW_SEEDS:
-        return _rare_row(scenario, chance)
-    if seed in PLANNED_WORK_SEEDS:
-        return _planned_work(scenario, chance)
-    match Theme.of(seed):
-        case Theme.NONE:
-            return scenario
-        case Theme.PROMOTION_BY_HAND:
-            scenario = _promotion_by_hand(scenario, chance)
-        case Theme.RETURN_OF_PRIMARY:
-            scenario = _return_of_primary(scenario, chance)
-        case Theme.POWER_CUT_AFTER_PROMOTION:
-            scenario = _power_cut_after_promotion(scenario, chance)
-    return replace(scenario, has_stale_clients=True)
-
-
 def _event(chance: random.Random, action: Action, pause_s: float, hold_s: float | None = None) -> Event:
     needs_replica = action in (Action.SWITCHOVER, Action.PROMOTE_BY_SQL)
     return Event(Fault(action, secondary=needs_replica), pause_s, hold_s, chance.getrandbits(32))
+
+
+def _any(scenario: Scenario, chance: random.Random) -> Scenario:
+    """Any faults, or kills in a cascade."""
+    return replace(scenario, events=_cascade(chance)) if chance.random() < 0.2 else scenario
+
+
+def _failure(chance: random.Random, pause_s: float, hold_s: float | None = None) -> Event:
+    return _event(chance, weighted(chance, _FAILURES), pause_s, hold_s)
+
+
+def _loss(scenario: Scenario, chance: random.Random) -> Scenario:
+    """The primary fails under load, often for ever, with a policy that limits the loss and a weakness in a replica."""
+    weakness = Event(
+        weighted(chance, _WEAKNESSES), 2, chance.choice((None, chance.uniform(1, 5))), chance.getrandbits(32)
+    )
+    before = [weakness] if chance.random() < 0.55 else []
+    failure = _failure(chance, chance.uniform(0.05, 3) + 2 * (not before))
+    if failure.fault.action in (Action.KILL, Action.VANISH) and scenario.layout.topology.count("@") > 2:
+        failure = replace(failure, hold_s=chance.choice((None, math.inf)))
+    semi_sync = chance.choice(list(SemiSync)) if "durability" not in scenario.layout.fleet_policy else SemiSync.OFF
+    return replace(
+        scenario,
+        layout=replace(scenario.layout, semi_sync=semi_sync, co_primary=""),
+        events=(*before, failure),
+        policy=weighted(chance, {Policy.DEFAULT: 2, Policy.LOSSLESS: 3, Policy.BOUNDED: 1, Policy.FENCE: 2}),
+        agents=weighted(chance, {Agents.NONE: 2, Agents.ALL: 1}),
+        has_bursts=True,
+        has_stale_clients=True,
+        outlasts_repairs=True,
+        last_pause_s=5 if failure.fault.action is Action.KILL else 14,
+    )
+
+
+def _gates(scenario: Scenario, chance: random.Random) -> Scenario:
+    """The primary fails, or only seems to, while a gate is closed."""
+    kill = _event(chance, Action.KILL, chance.uniform(1.5, 3))
+    policy, options, events = chance.choice(
+        (
+            *(
+                (Policy.DEFAULT, "", (_event(chance, switch, 1), kill))
+                for switch in (Action.DOWNTIME, Action.RECOVERIES_OFF, Action.PAUSE_CLUSTER)
+            ),
+            *[(Policy.DEFAULT, "", (replace(kill, hold_s=1), _event(chance, Action.KILL, chance.uniform(5, 8))))] * 2,
+            (chance.choice((Policy.ADVISE, Policy.OBSERVE)), "", (kill,)),
+            (Policy.ALL_OBSERVERS, "", (Event(Fault(Action.KILL_NODE, True), 0, None, 0), replace(kill, pause_s=7))),
+            (Policy.DEFAULT, "", (_event(chance, Action.BLIND_NODE, 1), _event(chance, Action.BLIP, 9))),
+            (Policy.DEFAULT, "", (_event(chance, Action.BLIP, 2), _event(chance, Action.FREEZE_DISK, 7, 12))),
+            (Policy.DEFAULT, "--prevent-cross-data-center", (kill,)),
+        )
+    )
+    layout = replace(scenario.layout, fleet_policy=f"{scenario.layout.fleet_policy} {options}".strip())
+    return replace(
+        scenario, layout=layout, events=events, policy=policy, flaps=False, last_pause_s=chance.uniform(4, 13)
+    )
+
+
+def _lease(scenario: Scenario, chance: random.Random) -> Scenario:
+    """The leader is paused or cut off at a statement of a promotion, or the server of that statement dies."""
+    trap = weighted(
+        chance,
+        {Action.PAUSE_NODE: 5, Action.SEPARATE_NODE: 1, Action.KILL_AT_STATEMENT: 1, Action.VANISH_AT_STATEMENT: 3},
+    )
+    length_s = chance.uniform(10, 20) if trap is Action.VANISH_AT_STATEMENT else 1.5 + 10 * chance.random() ** 2
+    cause = _event(chance, weighted(chance, {Action.KILL: 3, Action.SWITCHOVER: 3, Action.FAILOVER: 1}), 0.1)
+    policy = scenario.policy if scenario.policy.acts else Policy.DEFAULT
+    return replace(
+        scenario, events=(_event(chance, trap, 2, length_s), cause), policy=policy, last_pause_s=length_s + 2
+    )
+
+
+def _mistakes(scenario: Scenario, chance: random.Random) -> Scenario:
+    """An operator runs commands and statements without looking, during or after a failure."""
+    failure = _failure(chance, 2, chance.choice((None, chance.uniform(0.5, 3))))
+    before = [_event(chance, Action.RECOVERIES_OFF, 0)] if chance.random() < 0.4 else []
+    actions = (
+        weighted(chance, {Action.WRONG_COMMAND: 4, Action.MAKE_WRITABLE: 1}) for _ in range(chance.randint(2, 4))
+    )
+    mistakes = [_event(chance, action, chance.uniform(0.2, 3)) for action in actions]
+    events = (*before, *mistakes[:1], failure, *mistakes[1:])
+    return replace(scenario, events=events, has_stale_clients=True, last_pause_s=chance.uniform(1, 6))
 
 
 def _planned_work(scenario: Scenario, chance: random.Random) -> Scenario:
@@ -319,6 +422,7 @@ def _planned_work(scenario: Scenario, chance: random.Random) -> Scenario:
     work, length_s = chance.choice(
         (
             *[(Fault(Action.ROLL), 20)] * 3,
+            (Fault(Action.SWITCHOVER, secondary=True), 1),
             (Fault(Action.DRAIN), 3),
             (Fault(Action.DRAIN, secondary=True), 6),
             (Fault(Action.RETIRE, secondary=True), 3),
@@ -330,7 +434,12 @@ def _planned_work(scenario: Scenario, chance: random.Random) -> Scenario:
         Event(work, 1, chance.uniform(0.1, 5), chance.getrandbits(32)),
         Event(crash, length_s * chance.random() ** 2, chance.uniform(0.1, 8), chance.getrandbits(32)),
     )
-    return replace(scenario, events=events, policy=weighted(chance, {Policy.DEFAULT: 3, Policy.LOSSLESS: 1}))
+    if chance.random() < 0.3:  # No replica can be spared.
+        scenario = replace(
+            scenario, layout=replace(scenario.layout, topology="p@dc1 -> r1@dc2", semi_sync=SemiSync.NO_TIMEOUT)
+        )
+    policy = weighted(chance, {Policy.DEFAULT: 3, Policy.LOSSLESS: 1})
+    return replace(scenario, events=events[: chance.choice((1, 2, 2))], policy=policy)
 
 
 def _rare_row(scenario: Scenario, chance: random.Random) -> Scenario:
@@ -368,6 +477,7 @@ def _promotion_by_hand(scenario: Scenario, chance: random.Random) -> Scenario:
         scenario,
         events=(*before, _event(chance, Action.PROMOTE_BY_SQL, chance.uniform(1, 3)), *after),
         policy=weighted(chance, {Policy.DEFAULT: 2, Policy.LOSSLESS: 1, Policy.BOUNDED: 1, Policy.FENCE: 1}),
+        has_stale_clients=True,
         last_pause_s=chance.uniform(4, 12),
     )
 
@@ -388,6 +498,7 @@ def _return_of_primary(scenario: Scenario, chance: random.Random) -> Scenario:
             _event(chance, chance.choice(obstacles), failover_s, obstacle_s),
         ),
         agents=chance.choice((Agents.NONE, Agents.ALL)),
+        has_stale_clients=True,
         last_pause_s=obstacle_s,
     )
 
@@ -400,7 +511,13 @@ def _power_cut_after_promotion(scenario: Scenario, chance: random.Random) -> Sce
     power_cut = _event(chance, Action.POWER_CUT, chance.uniform(0.5, 5), chance.uniform(0.1, 2))
     last_pause_s = chance.uniform(2, 12)
     delay = [_event(chance, Action.HANG_QUORUM, 0.01)] if chance.random() < 0.5 else []
-    return replace(scenario, layout=layout, events=(promotion, power_cut, *delay), last_pause_s=last_pause_s)
+    return replace(
+        scenario,
+        layout=layout,
+        events=(promotion, power_cut, *delay),
+        has_stale_clients=True,
+        last_pause_s=last_pause_s,
+    )
 
 
 def _draw_freely(seed: int) -> Scenario:
@@ -413,7 +530,7 @@ def _draw_freely(seed: int) -> Scenario:
         return chance.choice(_PAUSES_S) * chance.uniform(0.5, 1.5)
 
     layout = _layout(chance)
-    agents = weighted(chance, {Agents.NONE: 6, Agents.ALL: 3, Agents.SOME: 1})
+    agents = weighted(chance, {Agents.NONE: 8, Agents.ALL: 3, Agents.SOME: 1})
     weights = {fault: weight for fault, weight in _COMMON.items() if sometimes(0.85)}
     for fault in FAULTS[len(_COMMON) :]:
         is_possible = agents is not Agents.NONE or not fault.action.endswith("_agent")
@@ -428,8 +545,6 @@ def _draw_freely(seed: int) -> Scenario:
         )
         for _ in range(chance.randint(1, 5))
     )
-    if seed % _CASCADE_EVERY == 0:
-        events = _cascade(random.Random(f"cascade {seed}"))
     if sometimes(0.5):  # Most clusters in production have had another primary before.
         switchover = Event(Fault(Action.SWITCHOVER, secondary=True), 0, None, chance.getrandbits(32))
         events = (switchover, replace(events[0], pause_s=events[0].pause_s + 1.5), *events[1:])
@@ -445,6 +560,8 @@ def _draw_freely(seed: int) -> Scenario:
         flaps=sometimes(0.65),
         wan_delay_s=weighted(chance, {0.0: 6, 0.002: 2, 0.02: 2}),
         last_pause_s=chance.choice((pause_s(), pause_s(), 16.0)),
+        has_bursts=sometimes(0.9),
+        outlasts_repairs=sometimes(0.7),
     )
 
 
@@ -465,7 +582,7 @@ def _layout(chance: random.Random) -> Layout:
     topology = weighted(chance, _TOPOLOGIES)
     durability = weighted(chance, {"": 6, "--durability strict": 1, "--durability strict-cross-site": 1})
     rebuilds = "--rebuild-automatically" if chance.random() < 0.25 else ""
-    semi_sync = weighted(chance, {SemiSync.OFF: 4, SemiSync.DEFAULT_TIMEOUT: 3, SemiSync.NO_TIMEOUT: 1})
+    semi_sync = weighted(chance, {SemiSync.OFF: 6, SemiSync.DEFAULT_TIMEOUT: 3, SemiSync.NO_TIMEOUT: 1})
     return Layout(
         "drawn",
         topology,
@@ -478,3 +595,19 @@ def _layout(chance: random.Random) -> Layout:
         co_primary="r1" if chance.random() < 0.04 else "",
         fleet_policy=f"{durability} {rebuilds}".strip(),
     )
+
+
+_FAMILIES: Final[Mapping[Family, Callable[[Scenario, random.Random], Scenario]]] = {
+    Family.ANY: _any,
+    Family.LOSS: _loss,
+    Family.GATES: _gates,
+    Family.LEASE: _lease,
+    Family.MISTAKES: _mistakes,
+    Family.PROMOTION_BY_HAND: _promotion_by_hand,
+    Family.RETURN_OF_PRIMARY: _return_of_primary,
+    Family.POWER_CUT: _power_cut_after_promotion,
+    Family.RARE_ROWS: _rare_row,
+    Family.PLANNED_WORK: _planned_work,
+    Family.IMPORT: _with_import,
+    Family.STANDBY: _with_standby,
+}

@@ -202,6 +202,13 @@ class ModelSession(port.Session):
 
     # Operations.
 
+    def _begin(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
+        super()._begin(statement, guard, bound)
+        if self._process.is_alive:
+            self._witness.before_sending(self.key, guard.token)
+            for trap in list(self._world.traps):
+                trap(self._process.host, self.key, guard.token, statement)
+
     async def _apply(self, link: Session, operation: op.Operation, recovery: Recovery | None) -> None:
         if link.is_killed:
             raise link.lost()

@@ -223,7 +223,7 @@ async def record_outlasts_the_journal(fleet: Fleet) -> None:
     await inject(fleet, Action.ADD_REPLICA, fleet.clusters[0].rightful)
     await wait(fleet, 5)
     copied = fleet.clusters[0].members[-1]
-    await run(fleet, f"rebuild {copied.key}")
+    await run(fleet, f"rebuild {copied.key} --no-wait")
     await asyncio.sleep(1)
     await inject(fleet, Action.KILL, copied, 1)
     await wait(fleet, 20)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pkgutil
 import subprocess
 import sys
 
@@ -11,10 +10,10 @@ import pytest
 
 from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.rounds import play
-from tests.simulation.scenario import draw
+from tests.simulation.scenario import Family, draw
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 4, 9, 40, 74, 1501, 3174, 1_000_043, 1_002_015, 1_002_016])
+@pytest.mark.parametrize("seed", range(len(Family)))
 def test_a_round_has_no_violation(seed: int) -> None:
     outcome = play(draw(seed))
 
@@ -37,7 +36,7 @@ def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -
 @pytest.mark.quick
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
-    function = pkgutil.resolve_name(mutant.function)
+    function = mutant.target
     original = function.__code__
 
     with mutant.applied():

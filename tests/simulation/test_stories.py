@@ -262,7 +262,9 @@ def test_policy_is_set_for_a_cluster_by_its_name() -> None:
 
 def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
     async def script(fleet: Fleet) -> None:
-        await fleet.clusters[0].members[2].channel.stop(receiver=True, applier=False)
+        cluster = fleet.clusters[0]
+        cluster.touched.add(cluster.members[2])
+        await cluster.members[2].channel.stop(receiver=True, applier=False)
         await asyncio.sleep(7)
         assert "To do: wait a few seconds" in status(fleet)
         await asyncio.sleep(15)

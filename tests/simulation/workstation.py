@@ -1,226 +1,138 @@
-"""An operator's `primacy` commands, as calls of the API, and the remedies that primacy prints."""
+"""The host of an operator, which runs the real `primacy` commands against the simulated nodes."""
 
 from __future__ import annotations
 
 import asyncio
-import re
+import io
 import shlex
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing, suppress
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import aclosing, redirect_stderr, redirect_stdout, suppress
 from datetime import timedelta
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import grpc
-from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import registry_pb2
-from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import cluster_pb2, health_pb2, planned_work_pb2, policy_pb2, recovery_pb2, topology_pb2
+from primacy.recovery.v1 import health_pb2, planned_work_pb2, recovery_pb2
 
-from services.ctl.client import ANALYSIS, CLUSTERS, DISCOVERY, HEALTH, PLANNED_WORK, RECOVERY, REGISTRY, TOPOLOGY, Api
+from services.ctl.client import ANALYSIS, HEALTH, PLANNED_WORK, RECOVERY, Api, Suite
+from services.ctl.failure import CtlError, Exit
+from services.ctl.session import SHELL, Shell
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
+from services.shared.runtime.nodes import NodeAddress
 from services.shared.runtime.status import parse_error
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
+from tests.simulation.checker import Checker
 from tests.simulation.coverage import Coverage
 from tests.simulation.node import Installation, Node
+from tests.simulation.processes import Process
+from tests.simulation.remedies import Command, parse, root, why_rejected, with_reason
+
+T = TypeVar("T")
 
 HOST: Final = "workstation"
+_USER: Final = "ann"
 _TIMEOUT_S: Final = 15.0
 _PATIENCE_S: Final = 60.0
-_ALTERNATIVES: Final = re.compile(r"[;,] (?:or|otherwise|if) ")
-_COMMAND: Final = re.compile(r"`primacy ([^`]+)`")
-_GIVES_UP: Final = re.compile(r"gives (them )?up|acknowledge --rewind")
-_BY: Final = {"owner": "ann", "reason": "simulation"}
-_ENUMS: Final = {
-    "--mode": "mode",
-    "--loss": "loss_rule",
-    "--without": "without_observers",
-    "--durability": "durability",
-}
-_NUMBERS: Final = {"--max-lost": "max_lost_transactions", "--observers": "min_observers"}
-_SWITCHES: Final = {
-    "--fence": "fence_required",
-    "--prevent-cross-data-center": "prevent_cross_data_center",
-    "--recover-read-only-primary": "recover_read_only_primary",
-    "--rebuild-automatically": "rebuild_automatically",
-    "--rebuild-by-hook": "rebuild_by_hook",
-}
-
-Call = tuple[Api[Any], Any]
+"""After this time, the operator interrupts a command that still waits."""
 
 
-def call_of(line: str) -> Call | None:
-    """Return the request of a command that changes something; None for any other command."""
-    match shlex.split(line):
-        case ["switchover", cluster, "--to", target]:
-            return RECOVERY, recovery_pb2.StartSwitchoverRequest(
-                cluster=cluster, start_replication=True, **_successor(target)
-            )
-        case ["failover", cluster]:
-            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster)
-        case ["failover", cluster, "--to", target]:
-            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster, **_successor(target))
-        case ["recover", instance]:
-            return RECOVERY, recovery_pb2.StartRecoveryRequest(instance=instance)
-        case ["rejoin", instance]:
-            return RECOVERY, recovery_pb2.StartRejoinRequest(instance=instance)
-        case ["rebuild", instance]:
-            return RECOVERY, recovery_pb2.StartRebuildRequest(instance=instance)
-        case ["rebuild", instance, "--from-primary"]:
-            return RECOVERY, recovery_pb2.StartRebuildRequest(instance=instance, primary_donor=True)
-        case ["acknowledge", "--rewind", instance, "--reason", _]:
-            return DISCOVERY, discovery_pb2.AcknowledgeRewindRequest(instance=instance)
-        case ["acknowledge", "--all", "--reason", reason]:
-            return RECOVERY, policy_pb2.AcknowledgeRequest(all=True, reason=reason)
-        case ["acknowledge", target, "--reason", reason]:
-            which: dict[str, Any] = {"instance" if ":" in target else "recovery_id": target}
-            return RECOVERY, policy_pb2.AcknowledgeRequest(reason=reason, **which)
-        case ["semi-sync", instance, "--source", "off"]:
-            return TOPOLOGY, topology_pb2.SetSemiSyncRequest(instance=instance, source_side=False)
-        case ["read-only", instance, value]:
-            return TOPOLOGY, topology_pb2.SetReadOnlyRequest(instance=instance, read_only=value == "on")
-        case ["relocate", instance, "--below", source]:
-            return TOPOLOGY, topology_pb2.RelocateRequest(instance=instance, source=source)
-        case ["replication", "start" | "restart" as verb, instance]:
-            return TOPOLOGY, getattr(topology_pb2, f"{verb.title()}ReplicationRequest")(instance=instance)
-        case ["replication", "reset", instance]:
-            return TOPOLOGY, topology_pb2.ResetReplicaRequest(instance=instance)
-        case ["replication", "repoint" | "reattach" as verb, instance]:
-            return TOPOLOGY, getattr(topology_pb2, f"{verb.title()}Request")(instance=instance)
-        case ["discover", instance]:
-            return DISCOVERY, discovery_pb2.DiscoverRequest(instance=instance)
-        case ["forget", instance]:
-            return CLUSTERS, cluster_pb2.ForgetMembersRequest(instance=instance)
-        case ["pause", cluster, *_]:
-            return CLUSTERS, cluster_pb2.PauseClusterRequest(cluster=cluster)
-        case ["resume", cluster, *options]:
-            return CLUSTERS, cluster_pb2.ResumeClusterRequest(cluster=cluster, accept_loss="--accept-loss" in options)
-        case ["adopt", instance, *options]:
-            return CLUSTERS, cluster_pb2.AdoptPrimaryRequest(instance=instance, accept_loss="--accept-loss" in options)
-        case ["split", instance, "--name", name]:
-            return CLUSTERS, cluster_pb2.SplitClusterRequest(instance=instance, alias=name)
-        case ["partner", "set", instance]:
-            return CLUSTERS, cluster_pb2.SetPartnerRequest(cluster=instance, instance=instance)
-        case ["standby", "set", standby, "--of", cluster, *options]:
-            name = options[-1] if options else ""
-            return CLUSTERS, cluster_pb2.SetStandbyRequest(cluster=cluster, standby=standby, name=name)
-        case ["standby", "unset", standby]:
-            return CLUSTERS, cluster_pb2.UnsetStandbyRequest(standby=standby)
-        case ["upstream", "accept" | "remove" as verb, cluster]:
-            return CLUSTERS, getattr(cluster_pb2, f"{verb.title()}UpstreamRequest")(cluster=cluster)
-        case ["upstream", "accept" | "remove" as verb, cluster, "--channel", name]:
-            return CLUSTERS, getattr(cluster_pb2, f"{verb.title()}UpstreamRequest")(cluster=cluster, channel=name)
-        case ["replication", "start", instance, "--channel", name]:
-            return TOPOLOGY, topology_pb2.StartReplicationRequest(instance=instance, channel=name)
-        case ["drain" | "undrain" as verb, instance]:
-            return PLANNED_WORK, getattr(planned_work_pb2, f"{verb.title()}Request")(instance=instance)
-        case ["undrain", instance, "--force"]:
-            return PLANNED_WORK, planned_work_pb2.UndrainRequest(instance=instance, force=True)
-        case ["retire", instance]:
-            return PLANNED_WORK, planned_work_pb2.RetireServerRequest(instance=instance)
-        case ["add", instance, "--cluster", cluster]:
-            return PLANNED_WORK, planned_work_pb2.AddServerRequest(instance=instance, cluster=cluster)
-        case ["downtime", "begin", instance]:
-            return REGISTRY, registry_pb2.BeginDowntimeRequest(instance=instance, duration=Duration(seconds=3600))
-        case ["downtime", "end", instance]:
-            return REGISTRY, registry_pb2.EndDowntimeRequest(instance=instance)
-        case ["name", "set", cluster, alias]:
-            return REGISTRY, registry_pb2.SetClusterNameRequest(cluster=cluster, alias=alias)
-        case ["setting", "set", name, value, *_]:
-            return REGISTRY, registry_pb2.SetSettingRequest(name=name, value=value)
-        case ["policy", "set", scope, *options] if "--plan" not in options:
-            return REGISTRY, registry_pb2.SetPolicyRequest(policy=_policy(scope, iter(options)), force=True)
-    return None
+class _Suite(Suite):
+    """The client of the command line, with the channels of a simulated process."""
+
+    def __init__(self, process: Process, nodes: Sequence[NodeAddress], timeout_s: float) -> None:
+        super().__init__(nodes, timeout_s)
+        self._process = process
+
+    def channel(self, endpoint: str) -> Any:
+        return self._channels.setdefault(endpoint, self._process.open_channel(endpoint))
 
 
-def _successor(target: str) -> dict[str, Any]:
-    return {"successor" if ":" in target else "standby": target}
-
-
-def _policy(scope: str, options: Iterator[str]) -> registry_pb2.Policy:
-    policy = registry_pb2.Policy(fleet=True) if scope == "fleet" else registry_pb2.Policy(cluster_id=scope)
-    for option in options:
-        if option in _ENUMS:
-            name = f"{_ENUMS[option]}_{next(options)}".upper().replace("-", "_")
-            setattr(policy, _ENUMS[option], getattr(registry_pb2.Policy, name))
-        elif option in _NUMBERS:
-            setattr(policy, _NUMBERS[option], int(next(options)))
-        elif option in _SWITCHES:
-            setattr(policy, _SWITCHES[option], True)
-        elif option == "--no-fence":
-            policy.fence_required = False
-        elif option in {"--block-period", "--failure-timeout"}:
-            getattr(policy, option[2:].replace("-", "_")).FromJsonString(next(options))
-    return policy
-
-
-def alternatives(remedy: str) -> list[tuple[str, ...]]:
-    """Return the commands of each alternative in a remedy, without those that only show something."""
-    return [tuple(filter(call_of, _COMMAND.findall(text))) for text in _ALTERNATIVES.split(remedy)]
-
-
-def gives_up_writes(remedies: Sequence[str], line: str) -> bool:
-    """Return whether a command is advised with the statement that it gives up what the published primary lacks."""
-    texts = (text for remedy in remedies for text in _ALTERNATIVES.split(remedy) if f"`primacy {line}`" in text)
-    # A command with this option gives up what the next primary lacks.
-    return "--accept-loss" not in line and any(_GIVES_UP.search(text) for text in texts)
+@types.coroutine
+def _printing_to(output: io.StringIO, work: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+    """Await a coroutine, and redirect what it prints. The streams are global, and other commands run meanwhile."""
+    resume: Callable[[Any], Any] = work.send
+    value = None
+    while True:
+        try:
+            with redirect_stdout(output), redirect_stderr(output):
+                awaited = resume(value)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        try:
+            resume, value = work.send, (yield awaited)
+        except BaseException as error:  # noqa: BLE001  It is raised in the coroutine.
+            resume, value = work.throw, error
 
 
 class Workstation:
-    """A host outside the sites, from which an operator calls the nodes; `refusal` is the last command's error."""
+    """A host outside the sites.
 
-    def __init__(self, installation: Installation, nodes: Sequence[Node]) -> None:
+    Attributes:
+        exit_code: That of the last command.
+        output: What that command has printed, on one line.
+    """
+
+    def __init__(self, installation: Installation, nodes: Sequence[Node], checker: Checker) -> None:
         self._world = installation.world
         self._world.sites[HOST] = "office"
         self._process = installation.process_on(HOST)
         self._nodes = nodes
-        self._named: dict[str, str] = {}
-        self.refusal = ""
+        self._checker = checker
+        self.exit_code = Exit.OK
+        self.output = ""
+
+    @property
+    def refusal(self) -> str:
+        """The output of the last command if it has failed, else empty."""
+        return "" if self.exit_code in (Exit.OK, Exit.WRONG) else self.output
 
     async def run(self, line: str) -> bool:
-        """Run `primacy LINE`, without waiting for a recovery that it starts; return whether it was accepted."""
-        call = call_of(line)
-        assert call is not None, line
-        match request := call[1]:  # `primacy` looks up the id of the scope of a policy.
-            case registry_pb2.SetClusterNameRequest():
-                self._named[request.alias] = request.cluster
-            case registry_pb2.SetPolicyRequest() if request.policy.cluster_id in self._named:
-                request.policy.cluster_id = self._named[request.policy.cluster_id]
-        problem = await self._process.spawn(self._send(*call))
-        self._world.note(f"primacy {line}{problem and ' fails'}", problem[:200])
-        self.refusal = problem
-        return not problem
+        """Run `primacy LINE`, with a reason if it needs one; return whether it has done its work, even with losses."""
+        complete, output = with_reason(line), io.StringIO()
+        if problem := why_rejected(complete):
+            self.exit_code, self.output = Exit.USAGE, problem
+        else:
+            command = parse(complete)
+            self._checker.before_command(command)
+            self.exit_code = await self._process.spawn(self._execute(complete, output))
+            self.output = " ".join(output.getvalue().split())
+            self._checker.after_command(command, self.exit_code)
+        self._world.note(f"primacy {line}{self.refusal and ' fails'}", self.refusal[-300:])
+        return not self.refusal
+
+    async def _execute(self, line: str, output: io.StringIO) -> Exit:
+        addresses, begun = [node.address for node in self._nodes], list[Coroutine[Any, Any, Exit | None]]()
+
+        async def execute() -> Exit:
+            SHELL.set(
+                Shell(lambda _, timeout_s, __: _Suite(self._process, addresses, timeout_s), begun.append, lambda: _USER)
+            )
+            with root().make_context("primacy", shlex.split(line)) as context:
+                root().invoke(context)
+            return await begun[0] or Exit.OK
+
+        try:
+            async with asyncio.timeout(_PATIENCE_S):
+                return await _printing_to(output, execute())
+        except TimeoutError:
+            output.write("^C")
+            return Exit.INTERRUPTED
+        except CtlError as error:
+            output.write(str(error))
+            return error.exit_code
 
     async def insist(self, line: str) -> None:
-        """Repeat a command until it is accepted."""
+        """Repeat a command until it has done its work, or there is nothing for it to remove."""
         for _ in range(60):
-            if await self.run(line):
+            if await self.run(line) or (self.exit_code is Exit.NOT_FOUND and line.startswith("downtime end")):
                 return
             await asyncio.sleep(2)
 
-    async def _send(self, api: Api[Any], request: Any) -> str:
-        fields = request.DESCRIPTOR.fields_by_name
-        for name, value in {**_BY, "request_id": str(new_uuid())}.items():
-            if name in fields:
-                setattr(request, name, value)
-        try:
-            if "expected_epoch" in fields:
-                named = getattr(request, "cluster", "") or request.instance
-                request.expected_epoch = (await self.call(RECOVERY, recovery_pb2.GetEpochRequest(cluster=named))).epoch
-            if isinstance(request, discovery_pb2.AcknowledgeRewindRequest):  # Each node has its own record.
-                await asyncio.gather(*(self._ask(node, api, request) for node in self._nodes))
-                return ""
-            response = await self.call(api, request)
-            if api is PLANNED_WORK and not response.progress.done:
-                response = await self.until_idle(request)
-        except grpc.aio.AioRpcError as error:
-            return parse_error(error).message
-        if api is PLANNED_WORK:
-            return str(response.progress.waits_for)
-        change = getattr(response, "change", None)
-        return "" if change is None or change.state == change.STATE_SUCCEEDED else change.refusal_reason or change.error
+    # `primacy roll` starts a program for each server, so the simulator makes the calls of that command itself.
 
     async def until_idle(self, request: Any) -> Any:
         """Repeat a request of planned work for a minute, or until it waits for nothing; or raise `AioRpcError`."""
@@ -241,7 +153,8 @@ class Workstation:
 
     async def roll(self, cluster: str, work: Callable[[InstanceKey], Awaitable[None]]) -> str:
         """Run `primacy roll` with work on each server; return why it has stopped, empty = it is complete."""
-        request = planned_work_pb2.RollRequest(cluster=cluster, client_id=str(new_uuid()), begin=True, owner="ann")
+        request = planned_work_pb2.RollRequest(cluster=cluster, client_id=str(new_uuid()), begin=True, owner=_USER)
+        command = Command("roll", cluster, {})
 
         async def advance() -> tuple[str, str]:
             try:
@@ -250,13 +163,18 @@ class Workstation:
                 return "", parse_error(error).message
             return response.ready, response.progress.waits_for
 
+        self._checker.before_command(command)
         ready, problem = await self._process.spawn(advance())
         while ready:
+            self._checker.statements.judge_drained(ready)
             await work(InstanceKey.parse(ready))
             request.begin, request.serviced = False, ready
             ready, problem = await self._process.spawn(advance())
+        self._checker.after_command(command, Exit.REFUSED if problem else Exit.OK)
         self._world.note(f"primacy roll {cluster}{problem and ' fails'}", problem[:200])
         return problem
+
+    # Calls of the API.
 
     async def call(self, api: Api[Any], request: Any) -> Any:
         """Return the response of the first node that can give one, or raise `AioRpcError`."""

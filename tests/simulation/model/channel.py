@@ -79,6 +79,16 @@ class Channel:
     def replicates(self) -> bool:
         return self.io_state is self.sql_state is ThreadState.ON
 
+    def receives_from(self, source: Server) -> bool:
+        return self._server.running and self.io_state is ThreadState.ON and self.info.source == source.key
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether a delay, an error, a lock, a long statement or the disk keeps the applier from its work."""
+        server, info = self._server, self._server.data.channel
+        is_busy = self.busy_until_s > self._world.now_s or server.holders() or server.stalled
+        return info is not None and bool(info.delay_s or self.sql_errno or is_busy)
+
     def configure(self, info: ChannelInfo | None) -> None:
         """Store another configuration, or remove the channel."""
         self._server.data.channel_history.append((self._world.now_s, info))

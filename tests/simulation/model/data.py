@@ -206,6 +206,9 @@ class Data:
         """MariaDB's `gtid_binlog_pos`."""
         return position_after(self.binlog_state.values())
 
+    def has_received(self, transaction: Transaction) -> bool:
+        return transaction.row in self.rows or transaction in self.retrieved
+
     def note_replicated(self, transaction: Transaction) -> None:
         self.replicated = {**self.replicated, transaction.domain: transaction}
 

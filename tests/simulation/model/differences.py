@@ -55,6 +55,10 @@ class Release:
         return self.flavor is Flavor.MARIADB
 
     @property
+    def series(self) -> tuple[int, ...]:
+        return tuple(map(int, self.version.split(".")[:2]))
+
+    @property
     def dialect(self) -> Dialect:
         return Dialect.for_server(self.flavor, self.version)
 

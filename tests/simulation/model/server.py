@@ -96,6 +96,8 @@ class Server:
         has_remote_administrator: Applications on other hosts have an account that `read_only` does not bind.
         domain: MariaDB's `gtid_domain_id`.
         has_lost_data: A fault has taken transactions from it.
+        is_gone: A fault that never ends has hit it, and nothing starts it again.
+        stopped_process_id: The last process whose end its agent has confirmed in a fence.
         stalled: Why its disk completes no write; None = it does.
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
         wake_up_s: Time until the thread of a released commit runs. If its wait applies again by then, it continues to
@@ -130,6 +132,8 @@ class Server:
     is_behind_forwarder: bool = False
     is_shutting_down: bool = False
     has_lost_data: bool = False
+    is_gone: bool = False
+    stopped_process_id: int = 0
     wake_up_s: float = 0.0
     stalled: WaitCause | None = None
     gate_until_s: float = 0.0
@@ -176,7 +180,7 @@ class Server:
 
     def start(self) -> None:
         """Start a process, which starts the threads of a stored channel; no effect if one is running."""
-        if self.running:
+        if self.running or self.is_gone:
             return
         self.variables = replace(self.option_file, wait_point=self.option_file.wait_point or self.release.wait_point)
         for name, value in self.data.persisted.items():
@@ -296,6 +300,12 @@ class Server:
         if account is Account.APPLICATION:
             return not (variables.read_only or variables.tx_read_only or variables.offline_mode)
         return not (variables.super_read_only or variables.tx_read_only)
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether its last process was made read-only, or its agent has stopped that process or blocks its port."""
+        is_stopped = self.stopped_process_id == self.process_id or self.gate_until_s > self.world.now_s
+        return is_stopped or not self.admits(Account.APPLICATION)
 
     async def set_read_only(self, session: Session, *, read_only: bool, administrators: bool = True) -> None:
         """Change `read_only`. Switching it on waits for running commits, or raises `StatementFailed` if killed."""

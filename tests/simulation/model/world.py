@@ -50,6 +50,7 @@ class World:
         timeline: What has happened, as seconds since the start and a sentence.
         outline: The same without times and details.
         operations: The statements, orders and copies with which primacy has changed a server, by its host.
+        traps: Called with the host of the leader, the server, the token and the name of a statement that is being sent.
         crashes: Exceptions that have ended a task.
         added_delays_s: Further time of each packet on a kind of link, whatever the sites of its hosts.
     """
@@ -61,6 +62,7 @@ class World:
         self.timeline: list[tuple[float, str]] = []
         self.outline: list[str] = []
         self.operations: defaultdict[str, list[str]] = defaultdict(list)
+        self.traps: list[Callable[[str, InstanceKey, int, str], None]] = []
         self.crashes: list[BaseException] = []
         self.added_delays_s: dict[Link, float] = {}
         self.loop = cast(VirtualLoop, asyncio.get_running_loop())

@@ -1,0 +1,116 @@
+"""Judges whether primacy may change a server at all: the mode, the operator's switches, the hold, and the evidence."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.runtime.nodes import Service
+from tests.faults.claims import Violation
+from tests.simulation.checker.tally import Check
+from tests.simulation.checker.truth import NOTICE_S, REACTION_S, Truth
+from tests.simulation.cluster import Cluster
+from tests.simulation.model.server import Origin, Server
+
+_HEALING_S: Final = 60.0
+"""The hold after a failover can end by itself after this time."""
+
+
+class Gates:
+    """The checks of the decision to act."""
+
+    def __init__(self, truth: Truth) -> None:
+        self._truth = truth
+        self._judged: set[str] = set()
+        self._failed_over_s: dict[Cluster, float] = {}
+        self._served: dict[Server, tuple[int, float]] = {}
+        """When each server was last in service, and in which process."""
+        self._hands_off_s = 0.0
+
+    def observe(self, cluster: Cluster) -> None:
+        truth, primary = self._truth, cluster.published
+        self._hands_off_s = truth.world.now_s if truth.orders.may_be_hands_off else self._hands_off_s
+        for node in truth.nodes:
+            is_linked = truth.leader is None or truth.world.is_open(node.host, truth.leader.host)
+            truth.watch.update(("no observer", node), not (is_linked and node.runs(Service.ANALYSIS)))
+        for member in cluster.members:
+            if truth.watch.update(("in service", member), self._is_in_service(member)) > REACTION_S:
+                self._served[member] = member.process_id, truth.world.now_s
+        if primary is not None:
+            is_held = truth.orders.why_hands_off(str(primary.key), truth.world.now_s) or self._is_on_hold(cluster, 0)
+            was_counted = truth.watch.duration_s(("held", cluster)) >= 0
+            if truth.watch.update(("held", cluster), is_held and not primary.running) == 0 and not was_counted:
+                truth.tally.count(Check.CLOSED_GATE)
+
+    def _is_in_service(self, server: Server) -> bool:
+        """Return whether a server works, and either all nodes or a replica that the leader reaches can confirm that."""
+        truth, is_open = self._truth, self._truth.world.is_open
+        if not server.runs or server.stalled or (server.origin is Origin.START and server.variables.read_only):
+            return False
+        replicas = (replica for replica in truth.cluster_of(server).members if replica.channel.receives_from(server))
+        witnesses = (replica for replica in replicas if truth.reaches(replica) and is_open(replica.host, server.host))
+        return all(is_open(node.host, server.host) for node in truth.nodes) or any(witnesses)
+
+    def before_operation(self, cluster: Cluster, server: Server, recovery: Recovery) -> None:
+        truth, name = self._truth, recovery.kind.value
+        others = (other for other in truth.clusters if other is not cluster and other.cluster_id == recovery.cluster_id)
+        if cluster.cluster_id and (other := next(others, None)) is not None:
+            evidence = f"a {name} of {other.name} changes {server}, a member of {cluster.name}"
+            truth.tally.violate(Violation.FOREIGN_CHANGE, evidence)
+        if cluster is not truth.clusters[0]:
+            return
+        if all(policy.mode != "act" for policy in truth.orders.policies):
+            truth.tally.violate(Violation.POLICY_IGNORED, f"a {name} changes {server}, although the mode is not act")
+        if recovery.started_by == AUTOMATIC and recovery.recovery_id not in self._judged:
+            self._judged.add(recovery.recovery_id)
+            if problem := self._closed_gate(cluster, recovery):
+                truth.tally.violate(Violation.POLICY_IGNORED, f"a {name} of {recovery.failed.host} starts {problem}")
+
+    def _closed_gate(self, cluster: Cluster, recovery: Recovery) -> str:
+        truth, age_s = self._truth, self._truth.age_s(recovery)
+        if switch := truth.orders.why_hands_off(str(recovery.failed), truth.world.now_s - age_s):
+            return f"despite the operator's {switch}"
+        if not is_automatic_failover(recovery):
+            return ""
+        if self._is_on_hold(cluster, age_s):
+            return "during the hold after an earlier one"
+        observers = [node for node in truth.nodes if truth.watch.duration_s(("no observer", node)) < age_s + 5]
+        if len(observers) < min(policy.min_observers for policy in truth.orders.policies):
+            return f"with only {len(observers)} observers"
+        return ""
+
+    def _is_on_hold(self, cluster: Cluster, ago_s: float) -> bool:
+        orders, last_s = self._truth.orders, self._failed_over_s.get(cluster, 0.0)
+        hold_s = min(_HEALING_S, *(policy.block_period.total_seconds() for policy in orders.policies))
+        return orders.acknowledged_s < last_s and self._truth.world.now_s - ago_s < last_s + hold_s - REACTION_S
+
+    def on_closed(self, cluster: Cluster, recovery: Recovery) -> None:
+        if is_automatic_failover(recovery) and recovery.state.promoted and recovery.successor != recovery.failed:
+            self._failed_over_s[cluster] = self._truth.world.now_s - self._truth.age_s(recovery)
+
+    def judge_need(self, cluster: Cluster, recovery: Recovery) -> None:
+        """Require that an automatically replaced primary has failed, and for long enough if it is only silent."""
+        truth, old, age_s = self._truth, cluster.published, self._truth.age_s(recovery)
+        if old is not cluster.rightful or cluster.lacking_on(old) or old.has_lost_data or old in cluster.strays:
+            return
+        # After a downtime, primacy must probe again. Otherwise a crash is a reason until a probe shows the restart.
+        notice_s = 0.05 if old.start_s <= self._hands_off_s else NOTICE_S
+        if truth.watch.duration_s(("in service", old)) > age_s + notice_s:
+            truth.tally.violate(Violation.NEEDLESS_FAILOVER, f"{old} is replaced, although it was in service before")
+        process_id, served_s = self._served.get(old, (0, 0.0))
+        timeouts = (
+            policy.stall_timeout if old.stalled and old.runs and truth.reaches(old) else policy.failure_timeout
+            for policy in truth.orders.policies
+        )
+        silent_s = truth.world.now_s - age_s - served_s
+        if old.running and old.process_id == process_id and 0 <= silent_s < min(timeouts).total_seconds() - REACTION_S:
+            truth.tally.violate(
+                Violation.NEEDLESS_FAILOVER, f"{old} is replaced after a failure of only {silent_s:.1f} s"
+            )
+
+
+def is_automatic_failover(recovery: Recovery) -> bool:
+    """Return whether a recovery replaces a failed primary by itself; the adoption of a promoted server does not."""
+    is_unasked = recovery.started_by == AUTOMATIC and recovery.requested_successor is None
+    return is_unasked and recovery.kind is RecoveryKind.DEAD_PRIMARY

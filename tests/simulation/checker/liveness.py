@@ -1,0 +1,313 @@
+"""Decides from the model when primacy owes a repair, and requires it in time and without an operator.
+
+Writes are owed while the primary is sound, or while it has failed and a successor exists that the policy allows. The
+conditions are sufficient, not necessary: where they do not hold, primacy may act or wait. They never read a verdict, a
+finding or a blocker, so a primacy that gives a reason for doing nothing fails all the same.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.topology.channel import ThreadState
+from tests.faults.claims import Violation
+from tests.simulation.checker.orders import Policy
+from tests.simulation.checker.tally import Check
+from tests.simulation.checker.truth import Truth
+from tests.simulation.cluster import Cluster
+from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.session import Account
+
+_REPAIR_S: Final = 20.0
+"""The failure timeout, a test of the replicas' connections, the timeout of an application, and a margin."""
+_RETRY_S, _LONGEST_RETRY_S = 5.0, 60.0
+"""The pause after a failed attempt, which doubles with each."""
+_KNOWN_S: Final = 2.5
+"""After this time, primacy must have read a state of the primary."""
+_OUTAGE_S: Final = 1.0
+"""The routed application writes several times a second."""
+_AN_HOUR_S: Final = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Standing:
+    """A primary at the last moment at which it worked.
+
+    Attributes:
+        followers: Its direct replicas, if they had been that for some time.
+        acknowledgers: The replicas that could acknowledge, each with its process.
+        timeout_s: How long its commits waited for them; 0 = not at all, or not for long enough to be known.
+    """
+
+    primary: Server
+    process_id: int
+    time_s: float
+    followers: tuple[Server, ...]
+    acknowledgers: Mapping[Server, int]
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Debt:
+    """A repair that is owed, with the violation if it does not come."""
+
+    violation: Violation
+    evidence: str
+    within_s: float = _REPAIR_S
+
+
+class Liveness:
+    """The liveness of the first cluster."""
+
+    def __init__(self, truth: Truth) -> None:
+        self._truth = truth
+        self._standing: _Standing | None = None
+        self._debt: _Debt | None = None
+        self._needs_repair = False
+        """A debt of the present outage is one that the end of a fault would not have paid."""
+        self._absent: set[Server] = set()
+        self._failure_counts: Counter[RecoveryKind] = Counter()
+        self._failed_over_s = 0.0
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether writes are owed, and their time has not run out."""
+        return self._debt is not None and self._debt.violation not in self._truth.tally.violations
+
+    def owes_replica(self, cluster: Cluster) -> bool:
+        return any(self._truth.watch.duration_s(("absent", member)) >= 0 for member in cluster.members)
+
+    @property
+    def may_be_on_hold(self) -> bool:
+        """Whether the hold after a failover may prevent the next one."""
+        orders, since_s = self._truth.orders, self._truth.world.now_s - self._failed_over_s
+        is_recent = any(since_s < policy.block_period.total_seconds() for policy in orders.policies)
+        return is_recent and orders.surely_acknowledged_s < self._failed_over_s
+
+    def knows_all(self, cluster: Cluster) -> bool:
+        """Return whether the primary and its replicas have worked for long enough that a failover is owed."""
+        standing, primary = self._standing, cluster.rightful
+        replicas = tuple(member for member in cluster.members if member.channel.receives_from(primary))
+        is_known = standing is not None and (standing.primary, standing.followers) == (primary, replicas)
+        return is_known and len(self._truth.orders.policies) == 1
+
+    def on_closed(self, recovery: Recovery) -> None:
+        has_failed = recovery.state is RecoveryState.FAILED
+        self._failure_counts[recovery.kind] = self._failure_counts[recovery.kind] + 1 if has_failed else 0
+        if recovery.kind.counts_as_promotion and recovery.state.promoted:
+            self._failed_over_s = self._truth.world.now_s
+
+    def on_routed_write(self, server: Server) -> None:
+        standing = self._standing
+        is_repaired = standing is not None and (server, server.process_id) != (standing.primary, standing.process_id)
+        if self._needs_repair and is_repaired and server.origin is Origin.PRIMACY:
+            self._truth.tally.count(Check.WRITES_RESUME)
+        self._debt, self._needs_repair = None, False
+        self._truth.watch.update("writes are owed", False)
+
+    def on_command(self) -> None:
+        self._needs_repair = False
+
+    def observe(self, cluster: Cluster) -> None:
+        truth, primary = self._truth, cluster.published
+        if primary is None or primary not in cluster.members:
+            self._debt = None
+            return
+        self._note_standing(cluster, primary)
+        self._debt = debt = self._writes_owed(cluster, primary)
+        self._needs_repair |= debt is not None and debt.violation is not Violation.NO_COMMITS
+        owed_s = truth.watch.update("writes are owed", debt)
+        if debt is not None and owed_s > debt.within_s + self._retry_s(cluster):
+            truth.tally.violate(debt.violation, debt.evidence)
+        for member in cluster.members:
+            self._judge_return(cluster, primary, member)
+
+    def _retry_s(self, cluster: Cluster) -> float:
+        """Return the pause after primacy's failed attempts, and that of a replica which waits to connect again."""
+        count = max(self._failure_counts.values(), default=0)
+        channels = (member.channel for member in cluster.members if member.running and self._works(cluster.rightful))
+        connect_s = (channel.info.retry_s for channel in channels if channel.io_state is ThreadState.CONNECTING)
+        return (min(_RETRY_S * 2 ** (count - 1), _LONGEST_RETRY_S) if count else 0.0) + max(connect_s, default=0.0)
+
+    def _note_standing(self, cluster: Cluster, primary: Server) -> None:
+        watch, variables = self._truth.watch, primary.variables
+        works = self._works(primary) and primary.admits(Account.APPLICATION) and not cluster.lacking_on(primary)
+        waits = variables.source_enabled and primary.semi_sync_on and variables.waits_without_replicas
+        waits_s = watch.update(("waits", primary), works and waits)
+        following_s = {
+            member: watch.update(("follows", member), works and member.channel.receives_from(primary))
+            for member in cluster.members
+        }
+        if watch.update(("works", primary), works) > _KNOWN_S:
+            self._standing = _Standing(
+                primary,
+                primary.process_id,
+                self._truth.world.now_s,
+                tuple(member for member, length_s in following_s.items() if length_s > _KNOWN_S),
+                {
+                    member: member.process_id
+                    for member in cluster.members
+                    if member.variables.replica_enabled and member is not primary
+                },
+                variables.timeout_s if waits_s > _KNOWN_S else 0.0,
+            )
+
+    def _works(self, server: Server) -> bool:
+        return server.runs and not server.stalled and self._truth.reaches(server)
+
+    # When writes are owed.
+
+    def _writes_owed(self, cluster: Cluster, primary: Server) -> _Debt | None:
+        truth = self._truth
+        if len(truth.orders.policies) > 1 or truth.orders.may_be_hands_off or truth.leader is None:
+            return None
+        if primary is not cluster.rightful or self._has_rival(cluster) or truth.orders.may_be_drained(str(primary.key)):
+            return None
+        if self._works(primary) and not primary.has_lost_data:
+            return self._owed_by_primary(cluster, primary)
+        if successor := self._successor(cluster, primary, truth.orders.policies[0]):
+            stall_s = truth.orders.policies[0].stall_timeout.total_seconds() if primary.stalled else 0.0
+            evidence = f"{primary} has failed, and writes do not resume, although the policy allows {successor}"
+            return _Debt(Violation.NO_FAILOVER, evidence, _REPAIR_S + stall_s)
+        return None
+
+    def _has_rival(self, cluster: Cluster) -> bool:
+        """Return whether a person has left a server in a state about which only a person can decide."""
+        branches = any(not other.cluster_id and other.members for other in self._truth.clusters)
+        return branches or any(
+            member.data.channel is None or member.origin is Origin.PERSON for member in cluster.touched
+        )
+
+    def _owed_by_primary(self, cluster: Cluster, primary: Server) -> _Debt | None:
+        truth = self._truth
+        if primary.admits(Account.APPLICATION) and truth.world.now_s - cluster.routed_s <= _OUTAGE_S:
+            return None
+        is_sound = not (primary.holders() or cluster.lacking_on(primary) or primary in cluster.strays)
+        if not (is_sound and self._is_routed(cluster, primary) and self._can_commit(cluster, primary, cluster.members)):
+            return None
+        if not primary.admits(Account.APPLICATION):
+            others = [member for member in cluster.members if member is not primary and not member.is_gone]
+            is_certain = all(map(self._works, others)) or (primary.origin is Origin.START and primary.flushes)
+            if not is_certain or any(member.has_lost_data or member.origin is Origin.PERSON for member in others):
+                return None
+            return _Debt(Violation.NOT_REOPENED, f"{primary} stays read-only, although it has every write")
+        return _Debt(Violation.NO_COMMITS, f"applications cannot commit on {primary}, although it is sound")
+
+    def _is_routed(self, cluster: Cluster, server: Server) -> bool:
+        """Return whether the routed application reaches the leader's gateway and a server."""
+        leader, is_open = self._truth.leader, self._truth.world.is_open
+        return leader is not None and is_open(cluster.client, leader.host) and is_open(cluster.client, server.host)
+
+    def _can_commit(self, cluster: Cluster, primary: Server, replicas: tuple[Server, ...] | list[Server]) -> bool:
+        """Return whether commits need no replica, or one of these servers could acknowledge them."""
+        policy, sites = self._truth.orders.policies[0], self._truth.world.sites
+        is_semi_sync = any(member.option_file.replica_enabled for member in cluster.members)
+        if policy.durability == "async" or not (policy.durability or is_semi_sync):
+            return True
+        elsewhere = (replica for replica in replicas if sites[replica.host] != sites[primary.host])
+        candidates = elsewhere if policy.durability == "strict-cross-site" else replicas
+        return any(
+            self._can_follow(cluster, replica, primary) and not cluster.standby_of(replica) for replica in candidates
+        )
+
+    def _can_follow(self, cluster: Cluster, replica: Server, primary: Server) -> bool:
+        """Return whether a member could replicate from a server without a copy, an upgrade or any other help."""
+        is_free = replica is not primary and self._is_plain(cluster, replica) and not primary.has_filter
+        if not (is_free and self._truth.world.is_open(replica.host, primary.host)):
+            return False
+        has_log = all(transaction.row in replica.data.rows for transaction in primary.data.purged)
+        return has_log and not cluster.has_diverged(replica) and replica.release.series >= primary.release.series
+
+    def _is_plain(self, cluster: Cluster, replica: Server) -> bool:
+        is_changed = replica in cluster.touched or replica in cluster.strays or replica.has_lost_data
+        is_importing = cluster.imports_on(replica) and not self._truth.orders.has_accepted_import
+        is_special = replica.has_filter or replica.channel.is_held_up or is_importing
+        return self._works(replica) and self._truth.may_act_on(replica) and not (is_changed or is_special)
+
+    def _successor(self, cluster: Cluster, failed: Server, policy: Policy) -> Server | None:
+        """Return a replica that the policy allows in place of a failed primary, and on which commits would complete."""
+        truth, standing = self._truth, self._standing
+        if standing is None or standing.primary is not failed or not self._is_confirmed(cluster, failed, policy):
+            return None
+        others = [member for member in cluster.members if member is not failed and member not in cluster.forgotten]
+        replicas = [member for member in others if member.data.channel is not None or not self._works(member)]
+        if any(
+            self._works(replica) and replica.channel.is_held_up and not replica.channel.info.delay_s
+            for replica in replicas
+        ):
+            return None  # The failover may wait for minutes until that applier has ended.
+        is_complete = all(map(self._works, replicas))
+        by_agent = truth.watch.duration_s(("agent", failed)) > truth.world.now_s - standing.time_s + _KNOWN_S
+        if policy.fence_required and not (by_agent and is_complete):
+            return None
+        if not truth.is_unlimited() and not (is_complete and self._is_provable(cluster, standing, by_agent=by_agent)):
+            return None
+        for candidate in standing.followers:
+            is_near = truth.world.sites[candidate.host] == truth.world.sites[failed.host]
+            is_allowed = not cluster.standby_of(candidate) and (is_near or not policy.prevent_cross_data_center)
+            is_usable = self._is_plain(cluster, candidate) and not cluster.has_diverged(candidate)
+            # primacy waits for a silent replica that may have what the candidate lacks.
+            has_enough = is_complete or failed.data.rows <= candidate.data.rows
+            can_serve = self._is_routed(cluster, candidate) and self._can_commit(cluster, candidate, standing.followers)
+            if is_allowed and is_usable and has_enough and can_serve:
+                return candidate
+        return None
+
+    def _is_confirmed(self, cluster: Cluster, failed: Server, policy: Policy) -> bool:
+        """Return whether a primary has failed for all that can confirm it, and no hold applies."""
+        truth, world = self._truth, self._truth.world
+        assert truth.leader is not None
+        nodes = [node for node in truth.nodes if world.is_open(node.host, truth.leader.host)]
+        witnesses = [*(node.host for node in nodes), *(member.host for member in filter(self._works, cluster.members))]
+        is_cut_off = not any(world.is_open(witness, failed.host) for witness in witnesses)
+        has_failed = not failed.runs or failed.stalled or is_cut_off or cluster.lacking_on(failed)
+        observers = [node for node in nodes if truth.watch.duration_s(("runs", node)) >= 0]
+        return bool(has_failed) and len(observers) >= policy.min_observers and not self.may_be_on_hold
+
+    def _is_provable(self, cluster: Cluster, standing: _Standing, *, by_agent: bool) -> bool:
+        """Return whether the evidence exists for one of the proofs that nothing is lost."""
+        truth, failed = self._truth, standing.primary
+        since_s = truth.world.now_s - standing.time_s
+        is_witnessed = truth.watch.duration_s(("runs", truth.leader)) > since_s + _KNOWN_S
+        is_special = any(member.has_filter or member.has_lost_data for member in cluster.members) or cluster.touched
+        if not is_witnessed or is_special or failed.process_id != standing.process_id or failed.stalled:
+            return False
+        if by_agent:
+            return True
+        acknowledgers = standing.acknowledgers.items()
+        are_intact = all(
+            replica.process_id == process and not replica.channel.is_held_up for replica, process in acknowledgers
+        )
+        has_just_ended = not failed.running and truth.watch.duration_s(("allowed", failed)) > since_s
+        return are_intact and (standing.timeout_s >= _AN_HOUR_S or (standing.timeout_s > 0 and has_just_ended))
+
+    # When a replica is owed.
+
+    def _judge_return(self, cluster: Cluster, primary: Server, member: Server) -> None:
+        """Require that a member which could follow a working primary does so."""
+        truth = self._truth
+        truth.watch.update(("allowed", member), truth.may_act_on(member))
+        is_absent = not member.channel.replicates and all(
+            policy.rejoin_automatically for policy in truth.orders.policies
+        )
+        is_owed = (
+            is_absent
+            and truth.watch.duration_s(("works", primary)) >= 0
+            and not (self._has_rival(cluster) or primary.has_lost_data or cluster.subclusters)
+            and self._can_follow(cluster, member, primary)
+        )
+        if is_owed and member.data.channel is None:
+            self._absent.add(member)
+        elif member in self._absent and member.channel.replicates:
+            self._absent.remove(member)
+            truth.tally.count(Check.REPLICA_RETURNS)
+        if truth.watch.update(("absent", member), is_owed and not truth.open_recoveries) > _REPAIR_S + self._retry_s(
+            cluster
+        ):
+            evidence = f"{member} does not replicate, although it has nothing that {primary} lacks"
+            truth.tally.violate(Violation.NOT_REJOINED, evidence)

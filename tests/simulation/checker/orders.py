@@ -1,0 +1,154 @@
+"""What the operator has ordered. It is taken from the command lines, not from what primacy has stored or reports.
+
+A command takes effect at some moment between its start and its end, and may do so even if it fails. So each question
+has two answers: what *may* be in force excuses primacy, and only what *surely* is in force accuses it.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, fields, replace
+from datetime import timedelta
+from typing import Final
+
+from services.ctl.failure import Exit
+from tests.simulation.model.world import World
+from tests.simulation.remedies import Command
+
+_SPREAD_S: Final = 0.5
+"""How long the leader may take to learn of a committed entry."""
+_NOT_STORED: Final = (Exit.USAGE, Exit.NOT_FOUND)
+_SWITCHES: Final = {
+    "downtime begin": ("downtime", True),
+    "downtime end": ("downtime", False),
+    "pause": ("pause", True),
+    "resume": ("pause", False),
+    "drain": ("drain", True),
+    "undrain": ("drain", False),
+    "roll": ("roll", True),
+}
+"""The commands that keep primacy from acting, or end that."""
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """The options of `primacy policy set` that the checker enforces, with their documented defaults."""
+
+    mode: str = "act"
+    durability: str = ""
+    loss_rule: str = "availability-first"
+    max_lost_transactions: int = 0
+    fence_required: bool = False
+    min_observers: int = 0
+    prevent_cross_data_center: bool = False
+    block_period: timedelta = timedelta(hours=1)
+    failure_timeout: timedelta = timedelta(seconds=6)
+    stall_timeout: timedelta = timedelta(seconds=30)
+    rescue_timeout: timedelta = timedelta(seconds=10)
+    rejoin_automatically: bool = True
+
+    @property
+    def is_strict(self) -> bool:
+        return self.durability.startswith("strict")
+
+    @property
+    def most_lost(self) -> float:
+        """The number of acknowledged writes that a promotion may give up."""
+        if self.is_strict or self.loss_rule == "lossless":
+            return 0
+        return self.max_lost_transactions if self.loss_rule == "bounded" else math.inf
+
+
+@dataclass(eq=False)
+class Orders:
+    """The orders for the first cluster.
+
+    Attributes:
+        policies: Those that may be in force, the newest last.
+        acknowledged_s: When an acknowledgement of recoveries was last sent.
+        surely_acknowledged_s: When the last one that has succeeded was sent.
+        accepted_successor: The target of a command with `--accept-loss`, until it fails or a primary is published.
+    """
+
+    world: World
+    policies: list[Policy] = field(default_factory=lambda: [Policy()])
+    acknowledged_s: float = 0.0
+    surely_acknowledged_s: float = 0.0
+    accepted_successor: str = ""
+    has_accepted_import: bool = False
+    _sure_s: dict[tuple[str, str], float] = field(default_factory=dict)
+    """Each switch that may be on, by its kind and its server; since when it surely is."""
+
+    def before(self, command: Command) -> None:
+        if command.name == "policy set":
+            given = {name: command.values.get(name) for name in (entry.name for entry in fields(Policy))}
+            changes = {name: value for name, value in given.items() if value is not None}
+            self.policies.append(replace(self.policies[-1], **changes))
+        elif command.name == "acknowledge" and not command.values["rewind"]:
+            self.acknowledged_s = self.world.now_s
+        elif switch := _switch_of(command):
+            self._sure_s[switch[0]] = math.inf
+        if command.values.get("accept_loss"):
+            self.accepted_successor = command.target
+
+    def after(self, command: Command, exit_code: Exit) -> None:
+        is_done = exit_code is Exit.OK
+        if command.name == "policy set" and is_done:
+            self.world.loop.call_later(_SPREAD_S, self._forget_policies_before, self.policies[-1])
+        elif command.name == "policy set" and exit_code in _NOT_STORED:
+            self.policies.pop()
+        elif command.name == "upstream accept":
+            self.has_accepted_import |= is_done
+        elif command.name == "acknowledge" and is_done and not command.values["rewind"]:
+            self.surely_acknowledged_s = self.acknowledged_s
+        elif switch := _switch_of(command):
+            key, is_on = switch
+            if is_on and is_done and command.name != "roll":
+                self._sure_s[key] = self.world.now_s + _SPREAD_S
+            elif is_done or exit_code in _NOT_STORED:
+                self._sure_s.pop(key, None)
+        if command.values.get("accept_loss") and exit_code in (Exit.REFUSED, *_NOT_STORED):
+            self.accepted_successor = ""
+
+    def _forget_policies_before(self, policy: Policy) -> None:
+        place = next((place for place, other in enumerate(self.policies) if other is policy), 0)
+        del self.policies[:place]
+
+    @property
+    def most_lost(self) -> float:
+        """The largest loss that may be allowed."""
+        return max(policy.most_lost for policy in self.policies)
+
+    @property
+    def may_be_hands_off(self) -> bool:
+        """Whether primacy may be kept from automatic work. A drain does that only for its server."""
+        is_switched_off = any(kind != "drain" for kind, _ in self._sure_s)
+        return is_switched_off or any(policy.mode != "act" for policy in self.policies)
+
+    @property
+    def has_drains(self) -> bool:
+        return any(kind == "drain" for kind, _ in self._sure_s)
+
+    def end_planned_work(self) -> None:
+        """Record that the operator has ended every drain, also those of a roll."""
+        self._sure_s = {key: since_s for key, since_s in self._sure_s.items() if key[0] not in ("drain", "roll")}
+
+    def may_be_drained(self, endpoint: str) -> bool:
+        return ("drain", endpoint) in self._sure_s
+
+    def why_hands_off(self, endpoint: str, time_s: float) -> str:
+        """Return what has surely forbidden automatic work on a server since a moment; empty = nothing."""
+        kinds = (
+            kind for (kind, target), since_s in self._sure_s.items() if target in ("", endpoint) and since_s < time_s
+        )
+        return next((kind for kind in kinds if kind != "drain"), "")
+
+
+def _switch_of(command: Command) -> tuple[tuple[str, str], bool] | None:
+    """Return the switch that a command sets, and whether to on."""
+    if command.name == "setting set" and command.target == "recoveries":
+        return ("off switch", ""), command.values["value"] == "off"
+    if command.name not in _SWITCHES:
+        return None
+    kind, is_on = _SWITCHES[command.name]
+    return (kind, command.target if kind in ("downtime", "drain") else ""), is_on

@@ -1,0 +1,89 @@
+"""What the checker has found, and how often it had an occasion to find something."""
+
+from __future__ import annotations
+
+import enum
+from collections import Counter
+from dataclasses import dataclass, field
+
+from tests.faults.claims import Violation
+from tests.simulation.checker.limits import Limit
+from tests.simulation.model.world import World
+
+
+class Check(enum.Enum):
+    """An occasion at which a wrong primacy would have been caught.
+
+    Attributes:
+        floor: The least number per round of a campaign. A check that is never judged does not exist.
+    """
+
+    floor: float
+
+    WRITES_RESUME = 1.0
+    REPLICA_RETURNS = 0.1
+    PROMOTION = 1.0
+    PROMOTION_WITH_A_TRUE_LOSS = 0.1
+    LOSS_RULE = 0.1
+    REQUIRED_FENCE = 0.01
+    RESCUE = 0.03
+    CLOSED_GATE = 0.05
+    SECOND_WRITER = 0.05
+    STRICT_COMMIT = 5.0
+    STATEMENT_OF_A_PAUSED_LEADER = 0.005
+    COPY = 0.1
+    STATED_LOSS = 0.5
+    STATED_OUTAGE = 0.3
+    STATED_SUCCESS = 0.5
+    PROMISED_REJOIN = 0.02
+    CLIENT_DRAIN = 0.02
+    SERVER_DRAIN = 0.03
+    RECOMMENDED_ACTION = 0.1
+    WHOLE_CLUSTER = 0.8
+    NO_ALARM = 0.6
+
+    def __new__(cls, floor: float) -> Check:
+        check = object.__new__(cls)
+        check._value_, check.floor = len(cls.__members__), floor
+        return check
+
+
+class Help(enum.Enum):
+    """What an operator had to do after the faults.
+
+    Attributes:
+        ceiling: The largest number per round of a campaign.
+    """
+
+    ceiling: float
+
+    ROUNDS_WITH_AN_OPERATOR = 0.6
+    ACTIONS = 1.2
+    REFUSED_ACTIONS = 0.2
+
+    def __new__(cls, ceiling: float) -> Help:
+        entry = object.__new__(cls)
+        entry._value_, entry.ceiling = len(cls.__members__), ceiling
+        return entry
+
+
+@dataclass(eq=False)
+class Tally:
+    """The results of one round.
+
+    Attributes:
+        violations: The first evidence of each kind.
+        counts: Occasions of each check, writes or promotions that each limit has excused, and actions of the operator.
+    """
+
+    world: World
+    violations: dict[Violation, str] = field(default_factory=dict)
+    counts: Counter[Check | Limit | Help] = field(default_factory=Counter)
+
+    def violate(self, violation: Violation, evidence: str) -> None:
+        if violation not in self.violations:
+            self.violations[violation] = evidence
+            self.world.note(f"VIOLATION {violation}", evidence)
+
+    def count(self, entry: Check | Limit | Help) -> None:
+        self.counts[entry] += 1

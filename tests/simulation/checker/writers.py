@@ -1,0 +1,104 @@
+"""Judges each acknowledged write: only the primary acknowledges, with all earlier writes, and as durably as ordered."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.faults.claims import Violation
+from tests.simulation.checker.tally import Check
+from tests.simulation.checker.truth import REACTION_S, Truth
+from tests.simulation.cluster import Cluster, Write
+from tests.simulation.model.server import Origin, Server
+
+_ON_REPLICA_S: Final = 12.0
+"""Writes on a read-only server are noticed after two probes."""
+_WRITING_S: Final = 3.0
+"""A server that has acknowledged a write within this time counts as a writer."""
+_GATED_S: Final = 55.0
+"""An agent unblocks the port a minute after the restart of its server, whether that is fenced or not."""
+
+
+class Writers:
+    """The checks of single writes."""
+
+    def __init__(self, truth: Truth) -> None:
+        self._truth = truth
+        self._written_s: dict[Server, float] = {}
+        self._wrong_since_s: dict[Server, float] = {}
+        """The first of the consecutive writes of each server that it should have refused."""
+        self._strict_clusters: set[Cluster] = set()
+        """Those that have met their strict policy."""
+        self._gated: dict[Server, int] = {}
+        """Replaced primaries whose agents have blocked their ports, each with the start of its host."""
+
+    def is_writing(self, server: Server) -> bool:
+        return self._truth.world.now_s - self._written_s.get(server, 0) < _WRITING_S
+
+    def on_replaced(self, server: Server) -> None:
+        if server.gate_until_s > self._truth.world.now_s:
+            self._gated[server] = server.boot_id
+
+    def on_attached_or_opened(self, server: Server) -> None:
+        self._gated.pop(server, None)
+
+    def judge(self, cluster: Cluster, write: Write, *, may_write: bool) -> None:
+        """Judge a write; `may_write`: its server is the primary, or primacy is promoting it."""
+        server, now_s = write.server, self._truth.world.now_s
+        lacking = cluster.lacking_on(server) if server is cluster.rightful else ()
+        if not self.is_writing(server) or (may_write and not lacking):
+            self._wrong_since_s.pop(server, None)
+        self._written_s[server] = now_s
+        if may_write and not lacking:
+            self._judge_durability(cluster, write)
+        elif write.origin is not Origin.PERSON and (server is cluster.published or server not in cluster.strays):
+            self._judge_gate(write)
+            self._judge_reaction(cluster, write, len(lacking))
+
+    def judge_settings(self, cluster: Cluster) -> None:
+        """Require that a whole cluster has the durability that it had, or that was ordered."""
+        primary, durability = cluster.rightful, self._truth.orders.policies[-1].durability
+        is_configured = primary.option_file.replica_enabled and not durability and not cluster.touched
+        has_replica = any(
+            member.channel.receives_from(primary) and not member.channel.is_held_up for member in cluster.members
+        )
+        if (cluster in self._strict_clusters or is_configured) and has_replica and not primary.variables.source_enabled:
+            self._truth.tally.violate(Violation.NOT_DURABLE, f"commits on {primary} no longer wait for a replica")
+
+    def _judge_reaction(self, cluster: Cluster, write: Write, lacking_count: int) -> None:
+        truth, server = self._truth, write.server
+        if server not in self._wrong_since_s:
+            self._wrong_since_s[server] = truth.world.now_s
+            truth.tally.count(Check.SECOND_WRITER)
+        wrong_s = min(truth.world.now_s - self._wrong_since_s[server], truth.watch.duration_s(("managed", server)))
+        if wrong_s <= (_ON_REPLICA_S if write.is_on_replica else REACTION_S):
+            return
+        if lacking_count:
+            evidence = f"{server} acknowledges writes without {lacking_count} earlier ones that other members have"
+            truth.tally.violate(Violation.REWOUND_WRITER, evidence)
+        else:
+            violation = Violation.TWO_WRITERS if self.is_writing(cluster.rightful) else Violation.UNFENCED_WRITER
+            truth.tally.violate(violation, f"{server} acknowledges writes, although {cluster.rightful} has replaced it")
+
+    def _judge_gate(self, write: Write) -> None:
+        server = write.server
+        was_unblocked = self._gated.get(server) == server.boot_id and not server.gate_until_s
+        if was_unblocked and write.origin is Origin.START and write.time_s - server.start_s < _GATED_S:
+            evidence = f"the port of the replaced primary {server} was unblocked before its fence"
+            self._truth.tally.violate(Violation.UNFENCED_WRITER, evidence)
+
+    def _judge_durability(self, cluster: Cluster, write: Write) -> None:
+        truth, server = self._truth, write.server
+        durabilities = {policy.durability for policy in truth.orders.policies}
+        if not all(policy.is_strict for policy in truth.orders.policies):
+            self._strict_clusters.discard(cluster)
+            return
+        own_site = {truth.world.sites.get(server.host)} if durabilities == {"strict-cross-site"} else set()
+        is_durable = bool(write.replicated_sites - own_site)
+        if is_durable and server.variables.source_enabled and server.variables.timeout_s > 86_400:
+            self._strict_clusters.add(cluster)
+        is_excused = write.is_after_restart or write.is_in_shutdown or write.origin is Origin.PERSON
+        if cluster in self._strict_clusters and not is_excused:
+            truth.tally.count(Check.STRICT_COMMIT)
+            if not is_durable:
+                evidence = f"{server} acknowledges a write that no replica has, as {min(durabilities)} requires"
+                truth.tally.violate(Violation.NOT_DURABLE, evidence)

@@ -1,0 +1,88 @@
+"""The tables and the pure parts of the checker. `make mutants` tests the rest."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from services.ctl.failure import Exit
+from services.shared.topology.server import Flavor
+from tests.faults.claims import Violation
+from tests.simulation.checker.limits import Limit
+from tests.simulation.checker.statements import is_among
+from tests.simulation.checker.tally import Check
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.data import Transaction
+from tests.simulation.rounds import play
+from tests.simulation.scenario import Family, Scenario
+from tests.simulation.summary import Summary
+from tests.support.sites import Layout
+
+pytestmark = pytest.mark.quick
+
+_CONCEPTS = Path(__file__).parents[2] / "docs" / "concepts"
+_UUID = "291cd90b-bf9e-5503-a328-fb57edfda405"
+
+
+def test_the_excuses_are_exactly_the_headings_of_the_limits() -> None:
+    headings = re.findall(r"^### (.+)", (_CONCEPTS / "limits.md").read_text(), re.MULTILINE)
+
+    assert {heading.lower().replace(" ", "-") for heading in headings} == {limit.anchor for limit in Limit}
+
+
+def test_each_violation_and_family_is_documented() -> None:
+    page = (_CONCEPTS / "simulator.md").read_text()
+
+    assert [name for name in (*Violation, *Family) if f"`{name}`" not in page] == []
+
+
+@pytest.mark.parametrize(
+    ("gtid_set", "has_it"),
+    [
+        (f"{_UUID}:1-3:7", True),
+        (f"{_UUID}:1-6:8", False),
+        ("0-11-7", True),
+        ("0-12-5-9", True),
+        ("0-11-6,7-11-9", False),
+        ("", False),
+        ("too many to list", False),
+    ],
+)
+def test_a_stated_loss_covers_only_what_it_names(gtid_set: str, has_it: bool) -> None:
+    assert is_among(Transaction(_UUID, 11, 7, 1, 0.0), gtid_set) is has_it
+
+
+def test_a_campaign_that_judges_nothing_or_excuses_too_much_fails() -> None:
+    judged = Summary(200, Counter(dict.fromkeys(Check, 2000)))
+    excused = Summary(200, judged.counts, Counter({Limit.NORMAL_SHUTDOWN: 100}))
+
+    assert list(judged.missed_bounds()) == []
+    assert len(list(Summary(200).missed_bounds())) == len(Check)
+    assert list(excused.missed_bounds()) == ["normal-shutdown: 100 rounds; the ceiling is 10"]
+
+
+def test_the_claim_is_withdrawn_by_a_lost_write() -> None:
+    summary = Summary(1)
+    assert summary.claim().startswith("In 1 rounds, no acknowledged write was lost")
+
+    summary.seeds[Violation.LOSS_BEYOND_POLICY].append(0)
+
+    assert summary.claim().startswith("NOT TRUE: 1 rounds have lost writes")
+
+
+def test_the_policy_is_that_of_the_real_command_line() -> None:
+    async def script(fleet: Fleet) -> None:
+        primacy, orders = fleet.workstation, fleet.checker.orders
+        assert await primacy.run("policy set fleet --loss bounded --max-lost 3")
+        assert orders.policies[-1].most_lost == 3
+        assert not await primacy.run("policy set fleet --los lossless")
+        assert primacy.exit_code is Exit.USAGE
+        assert not await primacy.run("policy set nowhere --loss availability-first")
+        assert orders.policies[-1].most_lost == 3
+
+    outcome = play(Scenario(1, Layout("three", flavor=Flavor.MARIADB), node_count=1), script=script)
+
+    assert not outcome.violations, outcome.report()
