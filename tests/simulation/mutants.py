@@ -164,6 +164,7 @@ _OF_A_READER: Final = (
         f"{_CORE}.cluster.decide:_fences",
         "if server.role in REPLACED:",
         "if server.role in (Role.DEPOSED, Role.FENCED):",
+        seed=112,
     ),
     Mutant(
         "unanswered-fence-counts-as-done",
@@ -221,6 +222,7 @@ _FORMER: Final = (
         "False",
         Family.PROMOTION_BY_HAND,
         _starts_writable,
+        seed=16,
     ),
     Mutant(
         "gate-opens-at-read-only",
@@ -236,6 +238,7 @@ _FORMER: Final = (
             and scenario.agents is Agents.ALL
             and scenario.layout.privileged_clients
         ),
+        seed=535,
     ),
     Mutant(
         "promoted-former-primary-fenced",
@@ -252,6 +255,7 @@ _FORMER: Final = (
         "if not server.takes_writes or (server.role is Role.DEPOSED and not server.has_restarted):",
         Family.RETURN_OF_PRIMARY,
         lambda scenario: _has(scenario, Action.VANISH, Action.CUT_SITE, Action.HANG) and scenario.agents is Agents.NONE,
+        seed=6,
     ),
     Mutant(
         "restored-roles-published",
@@ -266,6 +270,7 @@ _FORMER: Final = (
             and _has(scenario, Action.KILL, Action.KILL_AHEAD)
             and scenario.events[0].hold_s is None
         ),
+        seed=101,
     ),
 )
 """Faults that real servers once revealed. Each needs rare circumstances."""

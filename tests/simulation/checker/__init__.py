@@ -306,7 +306,8 @@ class Checker:
         )
         if replaced is not None and replaced is not server:
             self._writers.on_replaced(replaced)
-            cluster.replaced.add(replaced)
+            if replaced.data.channel is None or replaced.data.channel.source != server.key:
+                cluster.replaced.add(replaced)
         self._hidden.clear()
         self._promotions.unpublished.difference_update(cluster.members)
         cluster.promote(server)
