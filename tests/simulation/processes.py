@@ -149,6 +149,12 @@ class _Channel:
 
     unary_unary = unary_stream = stream_unary = stream_stream = _method
 
+    def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
+        """Return at once whether a call would reach its server."""
+        server = self.client.listeners.get(self.endpoint)
+        is_ready = server is not None and server.is_alive and self.client.world.is_open(self.client.host, self.host)
+        return grpc.ChannelConnectivity.READY if is_ready else grpc.ChannelConnectivity.TRANSIENT_FAILURE
+
     async def __aenter__(self) -> Self:
         return self
 
