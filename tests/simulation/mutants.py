@@ -247,6 +247,7 @@ _FORMER: Final = (
         "members.was_primary(server)",
         Family.PROMOTION_BY_HAND,
         lambda scenario: _has(scenario, Action.SWITCHOVER),
+        seed=1,
     ),
     Mutant(
         "failed-fence-not-repeated",
