@@ -50,5 +50,5 @@ async def test_login_is_as_strict_as_the_channel_and_a_refusal_is_not_repeated(
 
     source.kill()
     assert log_in(config, "x", dialect)
-    await source.start()
+    await source.restart()  # It waits until the killed process has ended.
     assert not log_in(config, "x", dialect)
