@@ -291,6 +291,8 @@ async def installed(
                 semi_sync=durability is not None,
                 options=("--max-connections=2000",),
             )
+            # A strict cluster is not healthy while its primary is seen to have started writable.
+            await fleet.primary.execute("SET GLOBAL read_only = @@read_only")
             account = fleet.credentials.replication
             settings = {
                 "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
