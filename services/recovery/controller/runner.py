@@ -424,7 +424,7 @@ class RecoveryRunner:
             return await rescue(command, guard, self._node.agents, self._node.executor)
         if isinstance(command, FreezeCommand):
             return await self._freeze(command, guard)
-        if step.operations_of(WaitForClients):
+        if step.kind is StepKind.BLOCK and step.operations_of(WaitForClients):
             # A pool would replace its closed sessions through a router that does not hold connections yet.
             await self._node.side_effects.routers.await_holding(recovery.cluster_id, recovery.failed)
         result = await self._objection(step) or await self._node.executor.execute(command, guard)
