@@ -57,6 +57,7 @@ def run_tests(module: ModuleType, tree: ast.Module) -> int:
     if child := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    os.environ.pop("PYTEST_ADDOPTS", None)  # It may name options of the `conftest.py` that is not loaded.
     exec(ast.unparse(tree), vars(module))
     os._exit(pytest.main(_PYTEST))
 
