@@ -96,7 +96,7 @@ _PHASES: Final = (
     "register",
     "rescue",
     "plan",
-    "drain",
+    "apply",
     "promote",
     "publish",
     "repoint",

@@ -23,7 +23,7 @@ _PHASES: Final = {
     "decide": "the nodes agree, and the gates are checked",
     "register": "the recovery is committed",
     "plan": "the replicas are frozen, and one is chosen",
-    "drain": "the choice is committed, and the relay log applied",
+    "apply": "the choice is committed, and the relay log applied",
     "promote": "the replica becomes writable",
     "publish": "the new primary is committed",
     "repoint": "the other replica follows it",

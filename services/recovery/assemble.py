@@ -210,7 +210,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             consensus,
             executor,
             stops,
-            settings.drain_timeout,
+            settings.apply_timeout,
             SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, routers),
             agents,
         )

@@ -11,17 +11,17 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.agents import LogOffer
-from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
 from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
-from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
+from services.recovery.core.model.recovery import JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.steps.command import Command, StepResult
 from services.shared.topology.channel import BinlogPosition, Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -83,7 +83,7 @@ class Consensus(Protocol):
         block_period: timedelta,
         policy_revision: int,
         notes: Sequence[Member] = (),
-    ) -> Record:
+    ) -> JournalRecord:
         """Open a recovery with its first steps, in one entry.
 
         Args:
@@ -95,16 +95,16 @@ class Consensus(Protocol):
             RecoveryOpen, AntiFlapping, RecoveryForbidden, EpochChanged, RecordChanged: The log refused it.
         """
 
-    async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
+    async def resume(self, recovery_id: str, fencing_token: int) -> JournalRecord:
         """Take over an open recovery with a newer token."""
 
     async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
         """Write steps, and the recovery without its steps, in one entry."""
 
-    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> Record:
+    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> JournalRecord:
         """End a recovery; return its record."""
 
-    async def get(self, recovery_id: str) -> Record:
+    async def get(self, recovery_id: str) -> JournalRecord:
         """Return one record."""
 
     async def publish(

@@ -56,7 +56,7 @@ class RecoverySettings(MysqlAccess):
     policy: Mode = Mode.ACT
     """`observe` and `advise`: never change a server, not even on request. `act`: recover automatically and on request,
     if the cluster's policy also allows it. A policy can restrict this setting, never extend it."""
-    drain_timeout: PositiveDuration = timedelta(seconds=10)
+    apply_timeout: PositiveDuration = timedelta(seconds=10)
     """In a failover: longest time without progress while the chosen replica applies its relay log. In a switchover: the
     longest wait in total."""
     write_block: PositiveDuration = timedelta(seconds=5)

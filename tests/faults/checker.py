@@ -328,7 +328,7 @@ class Checker:
                 end_time,
                 self._limit(recovery.loss),
                 succeeded=recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED,
-                automatic=not recovery.HasField("terms"),
+                automatic=not recovery.HasField("options"),
             )
             self._promotions.append(promotion)
             self._history.promotions.append(promotion)

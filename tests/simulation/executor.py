@@ -9,9 +9,9 @@ from datetime import timedelta
 from typing import Any, Final
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.inventory import Effect, TableChange
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.settings import ExecutorSettings

@@ -155,7 +155,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "fence-ends-semi-sync-wait-first",
-        f"{_CORE}.sequences:make_read_only",
+        f"{_CORE}.steps.fence:fence_operations",
         "SetOfflineMode(True), SetReadOnly(True), KillSessions(), SetSemiSync(source=False)",
         "SetSemiSync(source=False), SetOfflineMode(True), SetReadOnly(True), KillSessions()",
     ),
@@ -200,8 +200,8 @@ _OF_A_READER: Final = (
         '        return ""\n    lost = why_lost(',
     ),
     Mutant(
-        "failover-drain-ignores-progress",
-        f"{_CORE}.engine.machine:RecoveryMachine._command",
+        "failover-apply-ignores-progress",
+        f"{_CORE}.steps.applier:ApplierCommand.begin",
         "catch_up_timeout is None and",
         "catch_up_timeout is not None and",
     ),

@@ -220,7 +220,7 @@ def _step(step: recovery_pb2.Step) -> Sequence[Cell]:
 _LONG_STEPS: Final = frozenset(
     (
         recovery_pb2.STEP_KIND_CATCH_UP,
-        recovery_pb2.STEP_KIND_DRAIN,
+        recovery_pb2.STEP_KIND_APPLY,
         recovery_pb2.STEP_KIND_EXPORT,
         recovery_pb2.STEP_KIND_COPY,
         recovery_pb2.STEP_KIND_INVENTORY,

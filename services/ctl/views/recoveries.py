@@ -211,7 +211,7 @@ def _trigger_lines(recovery: pb.Recovery) -> list[Line]:
 
 
 def _reason_lines(recovery: pb.Recovery) -> list[Line]:
-    reason = recovery.terms.reason or recovery.change.reason
+    reason = recovery.options.reason or recovery.change.reason
     return [line(strong("reason"), f" {reason}")] if reason else []
 
 
@@ -244,7 +244,7 @@ def _facts(recovery: pb.Recovery) -> list[Line]:
         code_for(recovery.orchestrator_code),
         f"cluster {_cluster(recovery)}",
         _started_by(recovery),
-        f"because {recovery.terms.reason}" if recovery.terms.reason else "",
+        f"because {recovery.options.reason}" if recovery.options.reason else "",
         f"on {recovery.node}" if recovery.node else "",
     ]
     when = [

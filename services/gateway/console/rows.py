@@ -212,7 +212,7 @@ def _condition(condition: analysis_pb2.Condition) -> Row:
 
 
 _UNTIL_WRITABLE: Final = frozenset(
-    ("suspect", "confirm", "decide", "register", "plan", "drain", "catch_up", "promote", "block")
+    ("suspect", "confirm", "decide", "register", "plan", "apply", "catch_up", "promote", "block")
 )
 
 

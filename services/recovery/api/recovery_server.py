@@ -28,7 +28,7 @@ from services.recovery.controller.requests import Requests
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeKind, ChangeRefused
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.health import HealthMonitor
@@ -207,7 +207,9 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             recovery = await self._app.requests.start(
                 failed,
                 given["request_id"],
-                Terms(catch_up_timeout=convert_requests.timeout_from_proto(request), skip_hooks=request.skip_hooks),
+                RecoveryOptions(
+                    catch_up_timeout=convert_requests.timeout_from_proto(request), skip_hooks=request.skip_hooks
+                ),
                 given["owner"],
                 convert_requests.precondition_from_request(request),
             )
@@ -251,14 +253,14 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         self, request: pb.StartFailoverRequest | pb.StartSwitchoverRequest, kind: RecoveryKind
     ) -> dict[str, Any]:
         given = convert_requests.fields_from_request(request, "cluster")
-        cluster, terms = request.cluster, convert_requests.terms_from_request(request)
+        cluster, options = request.cluster, convert_requests.options_from_request(request)
         expected = convert_requests.precondition_from_request(request)
         if request.validate_only:
-            planned = await self._app.requests.plan_on(cluster, kind, terms, expected)
+            planned = await self._app.requests.plan_on(cluster, kind, options, expected)
             return {"plan": convert.plan_to_proto(planned)}
         with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
             recovery, plan = await self._app.requests.start_on(
-                cluster, kind, terms, given["request_id"], given["owner"], expected
+                cluster, kind, options, given["request_id"], given["owner"], expected
             )
         return {
             "recovery": convert.recovery_to_proto(recovery),

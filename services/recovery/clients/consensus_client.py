@@ -29,7 +29,7 @@ from services.recovery.core.model.errors import (
 )
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate
-from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery, RecoverySelection
+from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.switchover import drain_length
 from services.recovery.messages.convert import (
@@ -95,7 +95,7 @@ class ConsensusClient:
         block_period: timedelta,
         policy_revision: int,
         notes: Sequence[Member] = (),
-    ) -> Record:
+    ) -> JournalRecord:
         request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
@@ -113,7 +113,7 @@ class ConsensusClient:
         response = await _call(recovery, self.records.RegisterRecovery(request, **_within()))
         return record_from_proto(response.record)
 
-    async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
+    async def resume(self, recovery_id: str, fencing_token: int) -> JournalRecord:
         request = journal_pb2.AdoptRecoveryRequest(recovery_id=recovery_id, fencing_token=fencing_token)
         response = await _call(recovery_id, self.records.AdoptRecovery(request, **_within()))
         return record_from_proto(response.record)
@@ -135,7 +135,7 @@ class ConsensusClient:
                 "consensus stored only one of several steps; upgrade all members to the same version"
             )
 
-    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> Record:
+    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> JournalRecord:
         request = journal_pb2.CloseRecoveryRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
@@ -150,7 +150,7 @@ class ConsensusClient:
         request = journal_pb2.NoteStopRequest(recovery_id=stop.recovery_id, stop=stop_to_proto(stop))
         await _call(stop.recovery_id, self.records.NoteStop(request, timeout=_WRITE_TIMEOUT_S))
 
-    async def get(self, recovery_id: str) -> Record:
+    async def get(self, recovery_id: str) -> JournalRecord:
         request = journal_pb2.GetRecordRequest(recovery_id=recovery_id)
         response = await _call(recovery_id, self.records.GetRecord(request, timeout=_WRITE_TIMEOUT_S))
         return record_from_proto(response.record)

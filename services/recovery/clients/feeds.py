@@ -21,7 +21,7 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader
-from services.recovery.core.model.recovery import Record
+from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.positions import executed
 from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
 from services.shared.registry.items import changes_registry
@@ -210,7 +210,7 @@ def _read_ahead(instances: Iterable[Instance]) -> None:
             in_thread(executed, instance)
 
 
-def _readable(messages: Iterable[journal_pb2.RecoveryRecord]) -> list[Record]:
+def _readable(messages: Iterable[journal_pb2.RecoveryRecord]) -> list[JournalRecord]:
     """Return the records that this version can read; the journal itself still blocks on the others."""
     records = []
     for message in messages:

@@ -13,7 +13,8 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.situation import Situation, is_current
+from services.recovery.core.situation import Situation
+from services.recovery.core.steps.freeze import is_current
 from services.recovery.ports import Executor
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -18,11 +18,11 @@ from services.recovery.core.cluster.gates import gate_states, gates_of
 from services.recovery.core.cluster.members import ClusterState
 from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.engine.machine import SideEffects
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.situation import instance_of
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -22,7 +22,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.step import Step
-from services.recovery.core.procedures.steps import lock_out_step
+from services.recovery.core.steps.fence import lock_out_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

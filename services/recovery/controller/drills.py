@@ -14,7 +14,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.planned_work import Drill, PlannedWork
-from services.recovery.core.model.recovery import Precondition, Terms
+from services.recovery.core.model.recovery import Precondition, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.planned_work import drills
 from services.shared.runtime.clock import utc_now
@@ -76,10 +76,10 @@ class Drills:
 
     async def _switch_over(self, record: PublishedPrimary, drill: Drill) -> str:
         """Return why applications do not have a new primary; empty if they do."""
-        terms = Terms(drill.successor, choose_successor=True, reason="drill")
+        options = RecoveryOptions(drill.successor, choose_successor=True, reason="drill")
         try:
             recovery, _ = await self._app.requests.start_on(
-                record.cluster_id, RecoveryKind.SWITCHOVER, terms, "", drill.owner, Precondition(record.epoch)
+                record.cluster_id, RecoveryKind.SWITCHOVER, options, "", drill.owner, Precondition(record.epoch)
             )
         except DomainError as refusal:
             return f"it was refused: {refusal}"

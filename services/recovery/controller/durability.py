@@ -22,9 +22,9 @@ from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.durability import absent_acknowledgers, is_disturbed, state_to_remember
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.procedures.reconcile import plan_reconcile
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.operations import SetSemiSync
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force
 from services.shared.runtime.clock import monotonic_s, utc_now

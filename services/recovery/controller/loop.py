@@ -137,7 +137,7 @@ class RecoveryApp:
             self._recoveries.check_returned_primaries()
             for record in self._state.open_records():
                 if self._may_begin(record.recovery.cluster_id):
-                    self._begin(record.recovery.cluster_id, partial(self._recoveries.adopt, record))
+                    self._begin(record.recovery.cluster_id, partial(self._recoveries.resume, record))
             if not everything and monotonic_s() >= self._retry_s and (failures := self._unanswered_failures()):
                 self._urgent |= failures
                 self._retry_s = monotonic_s() + _RETRY_PAUSE_S * len(failures)

@@ -12,7 +12,7 @@ from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
-from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
+from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
@@ -47,7 +47,7 @@ def recovery_of_finding(
 
 
 def requested_recovery(
-    node: RecoveryNode, cluster: Cluster, primary: Instance, kind: RecoveryKind, terms: Terms, **origin: str
+    node: RecoveryNode, cluster: Cluster, primary: Instance, kind: RecoveryKind, options: RecoveryOptions, **origin: str
 ) -> Recovery:
     """Return a new switchover or forced failover; `origin` is its `recovery_id` and `started_by`."""
     finding = node.state.findings.get(primary.key)
@@ -61,7 +61,7 @@ def requested_recovery(
         orchestrator_code=finding.orchestrator_code if finding is not None else "",
         detect_time=None,
         failure_time=_failure_time(primary, finding) if kind.begins_with_freeze else None,
-        terms=terms,
+        options=options,
         **origin,
     )
 
@@ -81,7 +81,9 @@ def adoption(node: RecoveryNode, record: PublishedPrimary, successor: Instance, 
         successor_server_uuid=successor.server_uuid,
         loss=loss,
         detect_time=None,
-        terms=Terms(successor.key, skip_hooks=not node.policies.allows_changes(record.cluster_id, successor.key)),
+        options=RecoveryOptions(
+            successor.key, skip_hooks=not node.policies.allows_changes(record.cluster_id, successor.key)
+        ),
         steps=tuple(
             Step(number, kind, successor.key, state=StepState.DONE, start_time=now, outcome=outcome)
             for number, kind in enumerate((StepKind.CHOOSE, StepKind.PROMOTE), start=1)
@@ -114,7 +116,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
     if not action.is_reported and record is not None:  # The cluster may have been named since it was published.
         recovery = replace(recovery, cluster_alias=node.state.alias_of(record))
     if action.row is Row.ADOPT:
-        recovery = replace(recovery, terms=Terms(successor=action.target))
+        recovery = replace(recovery, options=RecoveryOptions(successor=action.target))
     elif action.target is not None:
         loss, errant = _as_recorded(record, snapshot.uuid_of(action.server))
         recovery = replace(

@@ -54,7 +54,7 @@ class RecoveryNode:
 
     Attributes:
         state: What this node knows; the code that updates it calls `RecoveryApp.consider` afterwards.
-        drain_timeout: Default time for a candidate to apply its relay log.
+        apply_timeout: Default time for a candidate to apply its relay log.
         turns: Let one recovery plan at a time.
     """
 
@@ -65,7 +65,7 @@ class RecoveryNode:
     consensus: Consensus
     executor: Executor
     audit: Audit
-    drain_timeout: timedelta
+    apply_timeout: timedelta
     side_effects: SideEffectHandlers
     agents: Agents
     turns: PlanningTurns = field(default_factory=PlanningTurns)

@@ -22,7 +22,7 @@ from services.recovery.core.model.errors import ObserveOnly, PlanRefused, Recove
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import RecordUpdate
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
-from services.recovery.core.model.recovery import Precondition, Recovery, Terms
+from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.planned_work import drains, roll
@@ -274,10 +274,12 @@ class PlannedWorkRequests:
             return f"{key} is not a primary"
         if obstacle := self._node.policies.why_not_reconciled(server):
             return f"{key} stays the primary: {obstacle}"
-        terms = Terms(choose_successor=True, reason="the server is being stopped", force=True, kill_long_writes=True)
+        options = RecoveryOptions(
+            choose_successor=True, reason="the server is being stopped", force=True, kill_long_writes=True
+        )
         try:
             await self._app.requests.start_on(
-                record.cluster_id, RecoveryKind.SWITCHOVER, terms, request_id, owner, Precondition(record.epoch)
+                record.cluster_id, RecoveryKind.SWITCHOVER, options, request_id, owner, Precondition(record.epoch)
             )
         except (PlanRefused, ObserveOnly) as refusal:
             return f"{key} stays the primary: {refusal}"
@@ -385,12 +387,14 @@ class PlannedWorkRequests:
             if isinstance(move, Copy):
                 await requests.start_rebuild(entry.endpoint, record.cluster_id, entry.recovery_id, entry.owner, epoch)
                 return [f"the copy to {entry.endpoint} has started: recovery {entry.recovery_id}"]
-            terms = Terms(move.successor, reason=entry.reason, wait_for_writes=_WAIT_FOR_WRITES, force=move.force)
+            options = RecoveryOptions(
+                move.successor, reason=entry.reason, wait_for_writes=_WAIT_FOR_WRITES, force=move.force
+            )
             kind = RecoveryKind.SWITCHOVER
             async with self._starting:
                 if sum(other.recovery.kind is kind for other in self._state.open_records()) >= _SWITCHOVERS_AT_ONCE:
                     raise RecoveryOpen(record.cluster_id, "of another cluster")
-                await requests.start_on(record.cluster_id, kind, terms, entry.recovery_id, entry.owner, epoch)
+                await requests.start_on(record.cluster_id, kind, options, entry.recovery_id, entry.owner, epoch)
         except PlanRefused as refusal:
             await self.update(record.cluster_id, lambda work: work.without_drained(entry.endpoint))
             raise WorkRefused(str(refusal)) from None

@@ -20,13 +20,14 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.core.cluster.registry_gates import policy_lines
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.engine.machine import Actions, RecoveryMachine, SideEffects
+from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.hooks import HookPoint
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member
-from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Record, Recovery, Terms
+from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.trace import trace_ids
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
@@ -292,15 +293,15 @@ class Recoveries:
             registered.set_result(runner.recovery)
         await self._finish(runner, actions)
 
-    async def adopt(self, record: Record) -> None:
-        """Adopt an open recovery and continue it; after repeated internal errors it is closed in its current state."""
+    async def resume(self, record: JournalRecord) -> None:
+        """Resume an open recovery; after repeated internal errors it is closed in its current state."""
         _join(record.recovery)
         self._housekeeping.discard(record.recovery.cluster_id)
         guard = self._node.lease.guard()
         if guard is None:
             return
-        adopted = await self._node.consensus.adopt(record.recovery.recovery_id, guard.token)
-        recovery = replace(adopted.recovery, fencing_token=guard.token, node=self._node.name)
+        stored = await self._node.consensus.resume(record.recovery.recovery_id, guard.token)
+        recovery = replace(stored.recovery, fencing_token=guard.token, node=self._node.name)
         try:
             runner = self._runner(recovery, guard)
             await self._finish(runner, await runner.resume())
@@ -391,11 +392,11 @@ class Recoveries:
 
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
         policy = self._node.policies.planning(recovery.cluster_id)
-        side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.terms)
+        side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.options)
         member = self._node.state.member_at(recovery.cluster_id, recovery.failed)
         machine = RecoveryMachine(
             recovery,
-            self._node.drain_timeout,
+            self._node.apply_timeout,
             policy,
             side_effects,
             self._node.state.former_primaries(recovery.cluster_id),
@@ -404,13 +405,13 @@ class Recoveries:
         )
         return RecoveryRunner(self._node, machine, guard)
 
-    def side_effects(self, cluster_id: str, failed: InstanceKey, terms: Terms | None = None) -> SideEffects:
+    def side_effects(self, cluster_id: str, failed: InstanceKey, options: RecoveryOptions | None = None) -> SideEffects:
         """Return the side effects of a recovery of an instance, with the options of the request."""
         finding = self._node.state.findings.get(failed)
         policy = self._node.policies.policy(cluster_id, failed)
         hooks = self._node.side_effects.hooks
         return SideEffects(
-            hooks.only(HookPoint.FENCE) if terms is not None and terms.skip_hooks else hooks,
+            hooks.only(HookPoint.FENCE) if options is not None and options.skip_hooks else hooks,
             self._node.side_effects.stores,
             automatic=policy.mode is Mode.ACT,
             description=finding.description if finding is not None else "",

@@ -7,7 +7,7 @@ A request is for one epoch of its cluster: the one that the caller names, else t
 the epoch again in the log entry that registers the recovery, so no other recovery can replace the primary in between.
 
 A topology change runs exactly the steps of its plan. Its record is that of a recovery: one at a time per cluster,
-adopted by the next leader if this one is lost, and subject to the same policies.
+resumed by the next leader if this one is lost, and subject to the same policies.
 """
 
 from __future__ import annotations
@@ -54,9 +54,8 @@ from services.recovery.core.model.errors import (
 from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
-from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
+from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.operations import Clone
 from services.recovery.core.procedures.changes.context import ChangeContext, affected
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
@@ -64,6 +63,7 @@ from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.situation import Situation, dead_between, descendants_below
+from services.recovery.core.steps.operations import Clone
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
@@ -105,7 +105,7 @@ class Requests:
         self,
         failed: InstanceKey,
         request_id: str,
-        terms: Terms,
+        options: RecoveryOptions,
         owner: str,
         expected: Precondition = UNCONDITIONAL,
     ) -> Recovery:
@@ -117,13 +117,13 @@ class Requests:
         epoch = self._require_epoch(str(failed), expected.epoch)
         finding = self._recoverable(failed)
         recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, owner)
-        return await self._start(replace(recovery, terms=terms), epoch)
+        return await self._start(replace(recovery, options=options), epoch)
 
     async def start_on(
         self,
         cluster: str,
         kind: RecoveryKind,
-        terms: Terms,
+        options: RecoveryOptions,
         request_id: str,
         owner: str,
         expected: Precondition = UNCONDITIONAL,
@@ -137,9 +137,9 @@ class Requests:
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known, None
         self._node.require_may_act()
-        cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
+        cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
         epoch = self._require_epoch(cluster, expected.epoch)
-        planned = await self.plan_on(cluster, kind, terms, expected)
+        planned = await self.plan_on(cluster, kind, options, expected)
         if planned.refusal is not None or planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
@@ -150,78 +150,78 @@ class Requests:
         primary, of = self._primary_of(cluster)
         # The routers were asked about this replica, so the switchover must not choose again.
         is_checked = kind is RecoveryKind.SWITCHOVER and self._node.side_effects.routers.exist(primary.cluster_id)
-        successor = planned.successor if terms.standby or is_checked else self._target(primary, terms, expected)
-        terms = replace(terms, successor=successor)
-        recovery = requested_recovery(self._node, of, primary, kind, terms, recovery_id=request_id, started_by=owner)
+        successor = planned.successor if options.standby or is_checked else self._target(primary, options, expected)
+        options = replace(options, successor=successor)
+        recovery = requested_recovery(self._node, of, primary, kind, options, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch), planned
 
     async def plan_on(
-        self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
+        self, cluster: str, kind: RecoveryKind, options: RecoveryOptions, expected: Precondition = UNCONDITIONAL
     ) -> Plan:
         """Return the plan that `start_on` would use; changes nothing."""
-        cluster = self._state.cluster_or_standby(cluster) if terms.standby else cluster
+        cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
         self._require_epoch(cluster, expected.epoch)
         primary, _ = self._primary_of(cluster)
         situation = replace(
             await self._refresh(primary),
             kind=kind,
-            target=self._target(primary, terms, expected),
-            any_target=terms.choose_successor,
-            start_replication=terms.start_replication,
-            catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
+            target=self._target(primary, options, expected),
+            any_target=options.choose_successor,
+            start_replication=options.start_replication,
+            catch_up_timeout=options.catch_up_timeout or self._node.apply_timeout,
         )
-        if terms.standby:
-            situation = replace(situation, target=successor_in(situation, terms.standby))
+        if options.standby:
+            situation = replace(situation, target=successor_in(situation, options.standby))
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
-        planned = self._dry_run(situation, terms)
+        planned = self._dry_run(situation, options)
         if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
-            planned = await self._with_writer(situation, terms, planned)
+            planned = await self._with_writer(situation, options, planned)
         warnings = (planned.warning, unbound_warning(primary.key, clients))
         return replace(planned, warning="; ".join(filter(None, warnings)))
 
-    async def _with_writer(self, situation: Situation, terms: Terms, planned: Plan) -> Plan:
+    async def _with_writer(self, situation: Situation, options: RecoveryOptions, planned: Plan) -> Plan:
         """Return a switchover after which applications have a writer, or a refusal.
 
         Every planned promotion passes this check. If the request names no replica, the best one that the routers
         reach is promoted.
         """
         assert planned.successor is not None
-        within = _FORCED_CHECK if terms.force else _CHECK
-        problems = await self._obstacles(situation, terms, planned.successor, within)
+        within = _FORCED_CHECK if options.force else _CHECK
+        problems = await self._obstacles(situation, options, planned.successor, within)
         if not problems:
             return planned
         if situation.target is None and all(problem.instance == str(planned.successor) for problem in problems):
             others = (candidate.instance for candidate in planned.candidates if candidate.instance != planned.successor)
-            plans = (self._dry_run(replace(situation, target=key), terms) for key in others)
+            plans = (self._dry_run(replace(situation, target=key), options) for key in others)
             possible = {other.successor: other for other in plans if other.refusal is None and other.successor}
-            answers = await asyncio.gather(*(self._obstacles(situation, terms, key, within) for key in possible))
+            answers = await asyncio.gather(*(self._obstacles(situation, options, key, within) for key in possible))
             for other, obstacles in zip(possible.values(), answers, strict=True):
                 if not obstacles:
                     return replace(other, warning=f"{planned.successor} is passed over: {problems[0].evidence}")
-        if terms.force:
+        if options.force:
             return replace(planned, warning=f"applications may be unable to write afterwards: {_evidence(problems)}")
         return refused(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
 
     async def why_no_writer(self, situation: Situation, successor: InstanceKey | None) -> str:
         """Return why the routers would refuse a later switchover to a replica, or to any (None); empty if not."""
-        problems = await self._obstacles(situation, Terms(), successor or situation.failed, _CHECK)
+        problems = await self._obstacles(situation, RecoveryOptions(), successor or situation.failed, _CHECK)
         # The primary only stands in for its successor, and may be the server that a router cannot reach.
         problems = [problem for problem in problems if successor or problem.reason != ROUTER_FAILING]
         return _without_writer(problems) if problems else ""
 
     async def _obstacles(
-        self, situation: Situation, terms: Terms, successor: InstanceKey, within: timedelta
+        self, situation: Situation, options: RecoveryOptions, successor: InstanceKey, within: timedelta
     ) -> list[Condition]:
         cluster_id, primary = situation.cluster_id, situation.failed
-        hooks = self._recoveries.side_effects(cluster_id, primary, terms).hooks
+        hooks = self._recoveries.side_effects(cluster_id, primary, options).hooks
         return await self._node.side_effects.routers.obstacles(cluster_id, primary, successor, hooks, within)
 
-    def _target(self, primary: Instance, terms: Terms, expected: Precondition) -> InstanceKey | None:
+    def _target(self, primary: Instance, options: RecoveryOptions, expected: Precondition) -> InstanceKey | None:
         """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
         replica = None if expected.successor is None else self._state.snapshot.at(expected.successor)
-        if terms.successor is None and replica is not None and primary.key in replica.sources:
+        if options.successor is None and replica is not None and primary.key in replica.sources:
             return replica.key
-        return self._known_as(terms.successor)
+        return self._known_as(options.successor)
 
     def epoch_of(self, cluster: str) -> int:
         """Return the epoch of a cluster, given its ID, its alias or a member; 0 = it is unknown or not published."""
@@ -287,7 +287,7 @@ class Requests:
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )
         return await self._start(
-            replace(recovery, terms=Terms(primary_donor=True)) if primary_donor else recovery, epoch
+            replace(recovery, options=RecoveryOptions(primary_donor=True)) if primary_donor else recovery, epoch
         )
 
     async def plan_rebuild(self, instance: InstanceKey, cluster: str, *, primary_donor: bool = False) -> Plan:
@@ -450,8 +450,8 @@ class Requests:
     def _known_as(self, endpoint: InstanceKey | None) -> InstanceKey | None:
         return None if endpoint is None else self._state.snapshot.known_as(endpoint)
 
-    def _dry_run(self, situation: Situation, terms: Terms | None = None) -> Plan:
-        side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, terms)
+    def _dry_run(self, situation: Situation, options: RecoveryOptions | None = None) -> Plan:
+        side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, options)
         return self._policies.refused_in(plan(situation, side_effects))
 
     async def _refresh(self, known: Instance) -> Situation:

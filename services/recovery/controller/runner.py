@@ -20,16 +20,6 @@ from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import complete_fence, rescue
 from services.recovery.core.cluster.record import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
-from services.recovery.core.commands import (
-    Command,
-    FenceCommand,
-    FreezeCommand,
-    GuardResult,
-    HookCommand,
-    PublishResult,
-    RescueCommand,
-    StepResult,
-)
 from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.hooks import HookCall
@@ -37,9 +27,15 @@ from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCan
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
+from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.operations import WaitForClients
+from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.fence import FenceCommand
+from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.steps.operations import WaitForClients
+from services.recovery.core.steps.publish import PublishResult
+from services.recovery.core.steps.rescue import RescueCommand
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
@@ -234,7 +230,7 @@ class RecoveryRunner:
             {**affected, **{key: server for key, server in snapshot.instances.items() if key in frozen}}.values()
         )
 
-    async def finish(self, actions: Actions) -> Record:
+    async def finish(self, actions: Actions) -> JournalRecord:
         """Run the recovery to its end, beginning with these actions; return its closed record.
 
         Raises:

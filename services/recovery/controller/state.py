@@ -20,7 +20,7 @@ from services.recovery.core.cluster.record import member_at
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.member import REPLACED, Member, Pause
-from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
@@ -59,7 +59,7 @@ class NodeState:
 
     leadership: ConsensusLeader = field(default_factory=ConsensusLeader)
     findings: dict[InstanceKey, Finding] = field(default_factory=dict)
-    records: dict[str, Record] = field(default_factory=dict)
+    records: dict[str, JournalRecord] = field(default_factory=dict)
     primaries: dict[str, PublishedPrimary] = field(default_factory=dict)
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
@@ -70,8 +70,8 @@ class NodeState:
     recovery_events: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, Member] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
-    on_begin: Callable[[Record], None] = lambda _: None
-    on_end: Callable[[Record], None] = lambda _: None
+    on_begin: Callable[[JournalRecord], None] = lambda _: None
+    on_end: Callable[[JournalRecord], None] = lambda _: None
     _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
     _open: set[str] = field(default_factory=set, repr=False)
     _versions: Counter[str] = field(default_factory=Counter, repr=False)
@@ -192,7 +192,7 @@ class NodeState:
                 self.findings[finding.instance] = finding
         return taken
 
-    def change_records(self, records: Iterable[Record], *, first: bool) -> None:
+    def change_records(self, records: Iterable[JournalRecord], *, first: bool) -> None:
         """Apply new records, all of them if `first`; an older state of a record never replaces a newer one."""
         if first:
             self.records.clear()
@@ -202,7 +202,7 @@ class NodeState:
         for record in records:
             self.note_record(record, stored=first)
 
-    def note_record(self, record: Record, *, stored: bool = False) -> None:
+    def note_record(self, record: JournalRecord, *, stored: bool = False) -> None:
         """Apply one record, unless a newer state of it is known; `stored`: it may have ended long ago."""
         known = self.records.get(record.recovery.recovery_id)
         ends = not record.open and not stored and (known is None or known.open)
@@ -318,18 +318,18 @@ class NodeState:
     def open_count(self) -> int:
         return len(self._open)
 
-    def open_records(self) -> list[Record]:
+    def open_records(self) -> list[JournalRecord]:
         """Return the recoveries that have not ended, oldest first."""
         return sorted(
             (self.records[recovery_id] for recovery_id in sorted(self._open)),
             key=lambda record: record.recovery.start_time or _EVER,
         )
 
-    def open_record(self, cluster_id: str) -> Record | None:
+    def open_record(self, cluster_id: str) -> JournalRecord | None:
         about = map(self.records.__getitem__, self._about.get(cluster_id, ()))
         return next((record for record in about if record.open and record.recovery.cluster_id == cluster_id), None)
 
-    def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[Record, ...]:
+    def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[JournalRecord, ...]:
         """Return the records of a cluster, and those that name an instance; there can be thousands."""
         recovery_ids = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
         return tuple(map(self.records.__getitem__, recovery_ids))
@@ -462,14 +462,14 @@ class RecoveryQueries:
             except TimeoutError:
                 yield seen, None
 
-    def _record(self, recovery_id: str) -> Record:
+    def _record(self, recovery_id: str) -> JournalRecord:
         record = self._node_state.records.get(recovery_id)
         if record is None:
             raise RecoveryUnknown(recovery_id)
         return record
 
 
-def _age(record: Record) -> tuple[datetime, str]:
+def _age(record: JournalRecord) -> tuple[datetime, str]:
     earliest = datetime.min.replace(tzinfo=UTC)
     return record.register_time or record.recovery.start_time or earliest, record.recovery.recovery_id
 

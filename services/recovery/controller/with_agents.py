@@ -7,10 +7,12 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.agents import AgentFailed, search_start
-from services.recovery.core.commands import FenceCommand, FenceResult, RescueCommand, RescueResult, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
 from services.recovery.core.positions import executed, has_own_transactions, union
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import FenceCommand, FenceResult
+from services.recovery.core.steps.rescue import RescueCommand, RescueResult
 from services.recovery.ports import Agents, Executor
 from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
@@ -30,7 +32,7 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
         return by_sql
     is_written = responded is not None and responded.still_written
     # A server that refuses a login may be serving applications, unless it is known not to.
-    may_be_serving = responded and responded.refused and not server.stalled and command.recovery.terms is None
+    may_be_serving = responded and responded.refused and not server.stalled and command.recovery.options is None
     is_replaced = command.recovery.successor is not None
     kills = (command.kills or is_replaced) if is_written else (command.kills and not may_be_serving)
     try:

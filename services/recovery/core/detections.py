@@ -21,7 +21,7 @@ from typing import Final
 
 from services.recovery.core.hooks import Hook, HookCall, HookFacts
 from services.recovery.core.model.finding import Finding
-from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -75,7 +75,7 @@ class Detections:
         self._known: dict[Key, Detection] = {}
 
     def update(
-        self, findings: Iterable[Finding], records: Iterable[Record], now: datetime, *, leads: bool, led: bool
+        self, findings: Iterable[Finding], records: Iterable[JournalRecord], now: datetime, *, leads: bool, led: bool
     ) -> tuple[Finding, ...]:
         """Update from the current findings; return those whose hooks must be called, and mark these as started.
 
@@ -133,7 +133,7 @@ class Detections:
             return "its detection hooks are still running"
         return known.problem
 
-    def _forget(self, present: Collection[Key], records: Iterable[Record], now: datetime) -> None:
+    def _forget(self, present: Collection[Key], records: Iterable[JournalRecord], now: datetime) -> None:
         ended = [record for record in records if record.close_time is not None]
         for key, known in tuple(self._known.items()):
             over = now - known.since >= self._period
@@ -141,7 +141,7 @@ class Detections:
                 del self._known[key]
 
 
-def _ends(record: Record, key: Key, since: datetime, present: Collection[Key]) -> bool:
+def _ends(record: JournalRecord, key: Key, since: datetime, present: Collection[Key]) -> bool:
     """Return whether a closed recovery ends a detection; not while the recovered finding is still reported."""
     if record.recovery.failed != key[0] or record.close_time is None:
         return False

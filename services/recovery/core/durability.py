@@ -15,9 +15,9 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
 from services.recovery.core.candidates.worst_case import levelled, weaknesses
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.positions import by_position, executed, received, without
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.operations import SetSemiSync
 from services.shared.registry.durability import (
     AFTER_SYNC,
     NO_FALLBACK,

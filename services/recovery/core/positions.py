@@ -15,8 +15,8 @@ from datetime import timedelta
 from functools import cached_property
 from typing import cast
 
-from services.recovery.core import sequences
-from services.recovery.core.operations import StartReplica, StopReplica, dialect_of, sql_of
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.operations import StartReplica, StopReplica, dialect_of, sql_of
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import extra_of
@@ -102,6 +102,12 @@ def purged(instance: Instance) -> GtidSet | None:
 
 def channel_from(instance: Instance, source: InstanceKey) -> ReplicationChannel | None:
     return next((channel for channel in (*instance.channels, *instance.upstreams) if channel.source == source), None)
+
+
+def read_from(replica: Instance, failed: InstanceKey) -> InstanceKey:
+    """Return the source of a replica in a failover: the failed primary, or a dead replica of it."""
+    sources = replica.sources
+    return failed if failed in sources or not sources else sources[0]
 
 
 def received(instance: Instance, source: InstanceKey) -> GtidSet | None:
@@ -298,7 +304,7 @@ def salvage(replica: Instance, source: InstanceKey) -> tuple[str, ...]:
     return (*apply, wait, *((export,) if replica.log_bin and replica.log_replica_updates else ()))
 
 
-def drained(replica: Instance, fetched: str = "") -> Instance:
+def as_applied(replica: Instance, fetched: str = "") -> Instance:
     """Return a replica as it is once it has applied its relay logs, and a further GTID set."""
     parts = (
         _parse(replica.flavor, fetched),

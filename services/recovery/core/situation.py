@@ -14,13 +14,15 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from services.recovery.core.commands import FenceResult, RescueResult, StepResult
 from services.recovery.core.model.member import Member
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
-from services.recovery.core.operations import apply_all
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.positions import executed, has_own_transactions, held, received, without
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import FenceResult
+from services.recovery.core.steps.operations import apply_all
+from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -71,12 +73,6 @@ def sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[Instanc
     return tuple(sources)
 
 
-def read_from(replica: Instance, failed: InstanceKey) -> InstanceKey:
-    """Return the source of a replica in a failover: the failed primary, or a dead replica of it."""
-    sources = replica.sources
-    return failed if failed in sources or not sources else sources[0]
-
-
 def as_its_own(descendant: Instance, failed: InstanceKey) -> Instance:
     """Return a surviving descendant as if it were a direct replica of the failed primary, for the comparison."""
     return replace(descendant, channels=tuple(channel.from_source(failed) for channel in descendant.channels))
@@ -116,19 +112,6 @@ def silence(instance: Instance) -> str:
     """Return that an instance does not respond, with the reason; empty if it does."""
     reading = instance.reading
     return "" if reading.last_check_valid else f"does not respond: {reading.error or 'its last probe failed'}"
-
-
-_FRESH: Final = timedelta(seconds=1)
-
-
-def is_current(instance: Instance, failed: Instance | None, now: datetime) -> bool:
-    """Return whether the last reading of an instance certainly shows its present source, so it need not be repeated.
-
-    It does if it was made in the last second, and after the failed server became suspect, because no replica is
-    re-pointed to a dead server. Discovery reads the whole cluster at that moment.
-    """
-    seen, suspicion = instance.reading.last_seen_time, failed.suspicion if failed is not None else None
-    return seen is not None and suspicion is not None and seen >= max(suspicion.begin_time, now - _FRESH)
 
 
 _WAS_DEAD: Final = "it was dead when this recovery began"

@@ -1,4 +1,4 @@
-"""Handles the applier of a replica: its exact progress, and half-received transactions. Runs in a thread.
+"""Waits for the applier of a replica: its exact progress, and half-received transactions. Runs in a thread.
 
 - MySQL updates the progress of parallel appliers only every 0.3 s (`replica_checkpoint_period`). Stopping an applier
   updates it immediately, so an idle one is stopped if its progress is needed now.
@@ -14,35 +14,134 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import math
+from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from typing import Final
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import ApplierCommand, ApplierResult, StepResult
+from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.recovery import PromotionPosition
-from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import (
-    ChangeSource,
-)
-from services.recovery.core.positions import applied_all, by_position, channel_from
-from services.recovery.execute.commits import release_read_lock
-from services.recovery.execute.session import Applier, Session
-from services.recovery.execute.steps import (
-    AnyWork,
-    ApplierWatch,
-    StepFailed,
-    Work,
-    describe,
-    drain,
-    while_writes_wait,
-)
-from services.recovery.execute.waiting import pauses, polls
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.positions import applied_all, by_position, channel_from, executed, missing, unapplied
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import ChangeSource, SetSemiSync
+from services.recovery.execute.channels import change_to_address, why_not_applying
+from services.recovery.execute.session import Applier
+from services.recovery.execute.waiting import ProgressDeadline, pauses, polls
+from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions
 from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, parse_gtid_set
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+
+_WAIT_SLICE: Final = timedelta(milliseconds=500)
+
+
+class ApplierWatch:
+    """Decides how long a step waits for the applier of a replica."""
+
+    def __init__(self, work: Work[ApplierCommand]) -> None:
+        self._work = work
+        self._began_s = monotonic_s()
+        command = work.command
+        longest_s = math.inf if command.longest is None else command.longest.total_seconds()
+        self._deadline = ProgressDeadline(
+            command.timeout.total_seconds(), monotonic_s(), lasting=command.lasting, longest_s=longest_s
+        )
+
+    @property
+    def left(self) -> timedelta:
+        return timedelta(seconds=max(self._deadline.left_s(monotonic_s()), 0.001))
+
+    def failed(self, error: str) -> ApplierResult:
+        """Return the result of a wait that has ended early."""
+        step = self._work.command.step
+        return ApplierResult(step.number, StepState.FAILED, error=error, remaining=step.statements)
+
+    def why_stop(self, state: Instance, source: InstanceKey, position: Hashable) -> str:
+        """Return why waiting longer is useless; empty while it is not.
+
+        Args:
+            position: Changes with each applied transaction. A large one may take longer than the timeout, so the rows
+                that were written count, too, and so does a statement that is being executed, such as `ALTER TABLE`.
+        """
+        work, step, now_s = self._work, self._work.command.step, monotonic_s()
+        if work.command.lasting:
+            position = position, work.session.rows_written()
+        activity = work.session.applier_activity()
+        executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
+        doing = f"executes ({activity or 'applying changes'})" if executes else "does not execute"
+        backlog = abbreviated(str(unapplied(state, source) or "an unknown amount"))
+        work.session.progress = f"after {now_s - self._began_s:.0f} s its applier {doing}; still to apply: {backlog}"
+        feeds = step.kind is StepKind.CATCH_UP and step.source != work.command.source
+        if (feeds or step.kind is StepKind.APPLY) and self._deadline.stalls(now_s):
+            unblock_applier(work, state)
+        return why_not_applying(state, source) or ("" if self._deadline.left_s(now_s) else self._deadline.over)
+
+
+def unblock_applier(work: AnyWork, replica: Instance) -> None:
+    """End what an applier without progress may wait for, while no server is writable.
+
+    A report, a backup or a forgotten transaction may hold a lock for hours. And a replica with the semi-sync settings
+    of a primary waits for acknowledgements of what it applies; its promotion enables that wait again.
+    """
+    with suppress(HoldOver):
+        end_application_sessions(work)
+        if replica.read_only and work.session.read_semi_sync(replica).semi_sync.lacks_replicas:
+            work.send(SetSemiSync(source=False))
+
+
+def target_of(work: Work[ApplierCommand], state: Instance) -> GtidSet | None:
+    assert state.flavor is not None
+    try:
+        return parse_gtid_set(state.flavor, work.command.target)
+    except ValueError:
+        return None
+
+
+def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, source: InstanceKey) -> StepResult:
+    """Wait until a set is applied; give up after the timeout or an error of the applier."""
+    started, watch, awaited = monotonic_s(), ApplierWatch(work), _awaited(work, state, target)
+    while True:
+        work.guard.wait_on()
+        if work.session.wait_for_gtids(awaited, min(_WAIT_SLICE, watch.left)):
+            outcome = f"applied its relay log in {monotonic_s() - started:.3f} s"
+            return with_gtid_set(work, outcome, work.read())
+        state = work.read()
+        if work.command.step.kind is StepKind.CATCH_UP and (start := change_to_address(work, state, source)):
+            work.send_all((start,))
+        problem = watch.why_stop(state, source, state.executed_gtid_set) or _why_not_receiving(work, state)
+        if problem:
+            applied = executed(state)
+            left_over = missing(target, applied) if applied is not None else target
+            return watch.failed(f"{problem}; still to apply: {left_over}")
+
+
+def with_gtid_set(work: AnyWork, outcome: str, state: Instance) -> StepResult:
+    return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
+
+
+def _awaited(work: Work[ApplierCommand], state: Instance, target: GtidSet) -> str:
+    """Return the set to wait for: MariaDB can wait only for replicated transactions, not for those the server wrote."""
+    channel = channel_from(state, work.command.source)
+    if not isinstance(target, MariadbGtidSet) or channel is None or work.command.step.kind is StepKind.CATCH_UP:
+        return str(target)
+    return channel.received_gtid_set
+
+
+def _why_not_receiving(work: AnyWork, state: Instance) -> str:
+    """Return why a replica does not receive from its catch-up source; other replicas need not receive."""
+    source = work.command.step.source
+    channel = channel_from(state, source) if source is not None else None
+    if channel is None or channel.io_state is not ThreadState.OFF or not channel.io_errno:
+        return ""
+    return f"its IO thread stopped with error {channel.io_errno}: {channel.io_error}"
 
 
 def with_checkpoint(
@@ -148,29 +247,7 @@ def _stop_at_end(work: AnyWork, channel: ReplicationChannel) -> bool | None:
     return waiting[0].is_alone if waiting and _end(work, waiting) else None
 
 
-def drain_relay_log(work: Work[ApplierCommand]) -> StepResult:
-    """Wait until the candidate has applied its relay log, by GTID or by position."""
-    if not applied_all(work.instance, work.command.source):
-        release_read_lock(work)  # A backup that holds the read lock also keeps the applier from committing.
-    return _drain(work) if by_position(work.instance, work.command.source) else drain(work)
-
-
-def _drain(work: Work[ApplierCommand]) -> StepResult:
-    """Wait until a replica without GTID has applied its relay log: then both threads have one position."""
-    source, state = work.command.source, work.read()
-    if applied_all(state, source):
-        return _at_promotion_position(
-            work, "its relay log had already been applied", promotion_position_of(work, state)
-        )
-    work.send_all(work.command.step.operations)
-    watch = ApplierWatch(work)
-    state, problem = await_position(work, lambda replica: bool(applied_all(replica, source)), watch, exact=True)
-    if problem:
-        return watch.failed(f"{problem}; not all changes are applied")
-    return _at_promotion_position(work, "applied its relay log", promotion_position_of(work, state))
-
-
-def _at_promotion_position(work: AnyWork, outcome: str, promotion_position: PromotionPosition | None) -> StepResult:
+def at_promotion_position(work: AnyWork, outcome: str, promotion_position: PromotionPosition | None) -> StepResult:
     return ApplierResult(work.number, StepState.DONE, outcome, promotion_position=promotion_position)
 
 
@@ -211,63 +288,10 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
     return None if own is None else PromotionPosition(channel.executed_position, own)
 
 
-def catch_up_by_position(work: Work[ApplierCommand]) -> StepResult:
-    """Wait until a replica reaches the current position of its source.
-
-    While the source is writable, the replica may already be past that position. Once it is read-only, both must be at
-    the same position, and the result has this position in both binary logs.
-    """
-    source, blocked = work.command.source, not work.command.keeps_up
-    work = while_writes_wait(work) if blocked else work
-    place, problem = _source_position(work, source, blocked=blocked)
-    if place is None:
-        return work.failed(problem)
-    state, problem = await_position(
-        work, lambda replica: _is_there(replica, source, place, blocked=blocked), exact=blocked
-    )
-    at = f"{place.file}:{place.position}"
-    if problem:
-        return work.failed(f"{problem}; it has changes left to apply up to {at} of {source}")
-    if not blocked:
-        return work.done(f"it has all transactions of {source}")
-    if not is_exactly_at(work, state, source, place):
-        beyond = f"it received changes beyond {at}, where {source} became read-only"
-        return work.failed(f"{beyond}: a privileged account may still write there")
-    promotion_position = promotion_position_of(work, state)
-    if promotion_position is None:
-        return work.failed("the end of its binary log is not known, or it is writable")
-    return _at_promotion_position(work, f"has reached {at}, where {source} became read-only", promotion_position)
-
-
-def _is_there(replica: Instance, source: InstanceKey, place: BinlogPosition, *, blocked: bool) -> bool:
-    return has_reached(replica, source, place) and (not blocked or applied_all(replica, source) is True)
-
-
-def _source_position(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tuple[BinlogPosition | None, str]:
-    """Return the end position of a source's binary log, or why it cannot be used."""
-    try:
-        with work.reader(source) as session:
-            state = session.read_server(Instance(source))
-            place = session.end_of_log()
-    except MysqlError as error:
-        return None, f"{source} could not be read: {describe(error)}"
-    if blocked and state.read_only is not True:
-        return None, f"{source} is writable again"
-    return place, f"the end of the binary log of {source} is not known"
-
-
 def has_reached(replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:
     channel = channel_from(replica, source)
     stands = channel.executed_position if channel is not None else None
     return stands is not None and not place.follows(stands)
-
-
-def reaches(work: AnyWork, replica: Session, source: Session, within: timedelta) -> bool:
-    """Return whether a replica soon has all changes that its source has now."""
-    place = source.end_of_log()
-    if place is None:
-        return False
-    return any(has_reached(replica.read_server(Instance(replica.key)), source.key, place) for _ in polls(within))
 
 
 def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:

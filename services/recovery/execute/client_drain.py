@@ -18,10 +18,10 @@ from datetime import timedelta
 from itertools import chain, repeat
 from typing import Final
 
-from services.recovery.core.operations import KillEach, KillIdle, WaitForLongWrites
+from services.recovery.core.steps.operations import KillEach, KillIdle, WaitForLongWrites
 from services.recovery.execute.session import MAY_NOT_KILL, NO_SUCH_SESSION, ApplicationSession, OpenWrite
-from services.recovery.execute.steps import AnyWork, describe
 from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import AnyWork, describe
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s, sleep
 

@@ -10,15 +10,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from services.recovery.core.operations import AllowWriteTransactions, KillSessions, Operations, SetOfflineMode
+from services.recovery.core.steps.operations import AllowWriteTransactions, KillSessions, Operations, SetOfflineMode
 from services.recovery.execute.session import Session
-from services.recovery.execute.steps import (
-    AnyWork,
-    StepFailed,
-    application_sessions,
-    end_application_sessions,
-)
 from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import AnyWork, StepFailed, application_sessions, end_application_sessions
 from services.shared.topology.instance import Instance
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from services.recovery.core.commands import StepResult
-from services.recovery.core.operations import (
+from services.recovery.core.positions import applied_all
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import (
     InstallSemiSync,
     Operation,
     ReleaseCommits,
@@ -12,11 +14,10 @@ from services.recovery.core.operations import (
     StartReplica,
     StopReplica,
 )
-from services.recovery.core.positions import applied_all
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
-from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ServerTimeout
 from services.shared.mysql.privileges import PLUGINS_REMEDY
 from services.shared.topology.channel import ThreadState
@@ -83,3 +84,12 @@ def _risk_to_released_commits(work: AnyWork, operation: Operation) -> str:
         return ""
     have_ended = any(not work.session.has_waiting_commits() for _ in polls(work.limits.semi_sync))
     return "" if have_ended else "the released commits have not ended yet, so the wait for replicas stays off"
+
+
+def semi_sync(work: AnyWork) -> StepResult:
+    """Set the variables on a new primary, or on an old one that does not replicate yet."""
+    switches = work.command.step.operations_of(SetSemiSync)
+    work.send_all(switches)
+    return work.done(
+        "waits for acknowledgements of replicas" if switches[-1].source else "does not wait for acknowledgements"
+    )

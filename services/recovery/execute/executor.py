@@ -12,47 +12,79 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
 
-from services.recovery.core.commands import (
-    Command,
-    ErrantResult,
-    FenceCommand,
-    FenceResult,
-    FreezeCommand,
-    StepResult,
-    VerifyCommand,
-)
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import OF_DATA, RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.step import Step, StepState
 from services.recovery.core.positions import by_position
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.situation import unreadable
-from services.recovery.execute import rebuild, switchover
+from services.recovery.core.steps.applier import ApplierCommand
+from services.recovery.core.steps.apply import ApplyCommand
+from services.recovery.core.steps.attach import AttachCommand
+from services.recovery.core.steps.block import AwaitWritesCommand, BlockCommand
+from services.recovery.core.steps.catch_up import CatchUpCommand
+from services.recovery.core.steps.change import ChangeCommand, UndoCommand
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.configure import ConfigureCommand, SemiSyncCommand
+from services.recovery.core.steps.demote import DemoteCommand
+from services.recovery.core.steps.detach import DetachCommand
+from services.recovery.core.steps.fence import FenceCommand, FenceResult
+from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.steps.log_in import LogInCommand
+from services.recovery.core.steps.operations import Wait
+from services.recovery.core.steps.preflight import PreflightCommand
+from services.recovery.core.steps.promote import PromoteCommand
+from services.recovery.core.steps.read_only import MakeReadOnlyCommand, MakeWritableCommand
+from services.recovery.core.steps.rebuild import (
+    CompareCommand,
+    CopyCommand,
+    DataCommand,
+    ExportCommand,
+    InventoryCommand,
+    PrepareCommand,
+)
+from services.recovery.core.steps.reconnect import ReconnectCommand
+from services.recovery.core.steps.repoint import RepointCommand
+from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
+from services.recovery.core.steps.restore import RestoreCommand
+from services.recovery.core.steps.upstream import UpstreamCommand
+from services.recovery.core.steps.verify import VerifyCommand
 from services.recovery.execute.adapter import Adapter, Threads
-from services.recovery.execute.applier import drain_relay_log
+from services.recovery.execute.apply import apply
+from services.recovery.execute.attach import attach
+from services.recovery.execute.block import await_writes, block
+from services.recovery.execute.catch_up import catch_up
+from services.recovery.execute.change import change
 from services.recovery.execute.commits import why_no_commits
-from services.recovery.execute.configure import configure
-from services.recovery.execute.fence import is_still_stalled
-from services.recovery.execute.interpreter import change
-from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
-from services.recovery.execute.rejoin import attach
-from services.recovery.execute.replicas import freeze, reconnect
+from services.recovery.execute.configure import configure, semi_sync
+from services.recovery.execute.demote import demote
+from services.recovery.execute.detach import detach
+from services.recovery.execute.fence import fence, is_still_stalled
+from services.recovery.execute.freeze import freeze
+from services.recovery.execute.log_in import log_in
+from services.recovery.execute.preflight import preflight
+from services.recovery.execute.promote import promote
+from services.recovery.execute.read_only import make_read_only, make_writable
+from services.recovery.execute.rebuild import clone, compare, export, prepare, take_inventory
+from services.recovery.execute.reconnect import reconnect
+from services.recovery.execute.repoint import repoint
 from services.recovery.execute.rescue import end_rescue, rescue
+from services.recovery.execute.restore import restore
 from services.recovery.execute.session import Session
-from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, retry_policy, what_differs
 from services.recovery.execute.upstream import change_upstreams
+from services.recovery.execute.verify import verify
 from services.recovery.execute.waiting import (
     NoAnswer,
     RetryPolicy,
@@ -60,6 +92,7 @@ from services.recovery.execute.waiting import (
     is_back_before,
     is_transient,
 )
+from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.recovery.ports import LockOut
 from services.shared.mysql.connect import ConnectionSettings
@@ -72,7 +105,7 @@ from services.shared.mysql.errors import (
     ServerUnreachable,
     StatementFailed,
 )
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -81,39 +114,37 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
-    StepKind.FENCE: switchover.fence_former,
-    StepKind.FREEZE: freeze,
-    StepKind.RESCUE: rescue,
-    StepKind.END_RESCUE: end_rescue,
-    StepKind.CATCH_UP: switchover.catch_up_and_keep_up,
-    StepKind.DRAIN: drain_relay_log,
-    StepKind.PROMOTE: promote,
-    StepKind.REPOINT: switchover.follow,
-    StepKind.SEMI_SYNC: semi_sync,
-    StepKind.CONFIGURE: configure,
-    StepKind.UPSTREAM: change_upstreams,
-    StepKind.MAKE_READ_ONLY: change,
-    StepKind.MAKE_WRITABLE: make_writable,
-    StepKind.DETACH: detach,
-    StepKind.ATTACH: attach,
-    StepKind.INVENTORY: rebuild.take_inventory,
-    StepKind.COMPARE: rebuild.compare,
-    StepKind.PREPARE: rebuild.prepare,
-    StepKind.EXPORT: rebuild.export,
-    StepKind.COPY: rebuild.clone,
-    StepKind.PREFLIGHT: switchover.preflight,
-    StepKind.AWAIT_WRITES: switchover.await_writes,
-    StepKind.BLOCK: switchover.block,
-    StepKind.DEMOTE: switchover.demote,
-    StepKind.LOG_IN: switchover.log_in,
-    StepKind.RESTORE: switchover.restore,
-    StepKind.CHANGE: change,
-    StepKind.UNDO: change,
-    StepKind.RECONNECT: reconnect,
+_EXECUTORS: Final[Mapping[type[Command], Callable[[Any], StepResult]]] = {
+    PreflightCommand: preflight,
+    FenceCommand: fence,
+    AwaitWritesCommand: await_writes,
+    DemoteCommand: demote,
+    LogInCommand: log_in,
+    BlockCommand: block,
+    FreezeCommand: freeze,
+    RescueCommand: rescue,
+    EndRescueCommand: end_rescue,
+    SemiSyncCommand: semi_sync,
+    ConfigureCommand: configure,
+    UpstreamCommand: change_upstreams,
+    CatchUpCommand: catch_up,
+    ApplyCommand: apply,
+    PromoteCommand: promote,
+    MakeReadOnlyCommand: make_read_only,
+    MakeWritableCommand: make_writable,
+    RepointCommand: repoint,
+    AttachCommand: attach,
+    InventoryCommand: take_inventory,
+    PrepareCommand: prepare,
+    ExportCommand: export,
+    CopyCommand: clone,
+    CompareCommand: compare,
+    RestoreCommand: restore,
+    DetachCommand: detach,
+    ChangeCommand: change,
+    UndoCommand: change,
+    ReconnectCommand: reconnect,
 }
-_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
-"""Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
 _HUNG_CONNECT_TIMEOUT: Final = timedelta(seconds=15)
 """Longest wait for a hung server to accept a connection, before a new attempt."""
 _HUNG_SERVER_TIMEOUT: Final = timedelta(hours=1)
@@ -141,7 +172,6 @@ class StepExecutor:
         self._fences = adapter.threads("fences", settings.fence_threads, started=settings.fence_threads)
         self._hung = adapter.threads("hung", _HUNG_THREADS)
         self._clones = adapter.threads("clones", _CLONE_THREADS)
-        self._pools = {StepKind.FENCE: self._fences, **dict.fromkeys(OF_DATA, self._clones)}
         self._slots: dict[InstanceKey, SessionSlot] = {}
         self._idle = IdleSessions(adapter.session, adapter.threads("idle", _IDLE_THREADS))
         self._waiting: list[Session] = []
@@ -249,23 +279,28 @@ class StepExecutor:
     async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Run a command, or return its result if it was already run."""
         if isinstance(command, VerifyCommand):
-            return await self._verify(command)
-        if command.step.kind not in _STEPS:
+            return await verify(command, self.read, self._why_no_commits)
+        if type(command) not in _EXECUTORS:
             problem = "this version cannot run such a step"
             return StepResult(command.step.number, StepState.FAILED, error=problem, remaining=command.step.statements)
-        assert command.instance is not None
-        pool = self._pools.get(command.step.kind) or self._pool_of(command.instance.key)
+        pool = self._pool_for(command)
         limit = TimeLimit(self._longest(command))
         try:
             return await _in_thread(pool, self._execute, command, guard, limit)
         finally:
             limit.end()
 
+    def _pool_for(self, command: Command) -> Threads:
+        assert command.instance is not None
+        if isinstance(command, FenceCommand):
+            return self._fences
+        return self._clones if isinstance(command, DataCommand) else self._pool_of(command.instance.key)
+
     def _execute(self, command: Command, guard: LeaseGuard, limit: TimeLimit) -> StepResult:
         """Repeat a step until its result is known, or until the server can no longer be reached."""
         assert command.instance is not None
-        key, number, promotes = command.instance.key, command.step.number, command.step.kind is StepKind.PROMOTE
-        slot, retry = self._slot(key), retry_policy(command, guard, self._settings.limits)
+        key, number, promotes = command.instance.key, command.step.number, command.promotes
+        slot, retry = self._slot(key), _retry_policy(command, guard, self._settings.limits)
         new_session = partial(self._adapter.session, key, guard.token, self._connection(command))
         sent = unpromoted = False
         responds = not command.instance.reading.has_failed  # A server that is known to be down gets one attempt.
@@ -328,43 +363,14 @@ class StepExecutor:
             # Without GTID, half a transaction can be found only after the IO thread has stopped.
             waits = by_position(command.instance, command.source)
             return limits.replica + (limits.stopping if waits else timedelta())
-        return limits.replica if command.step.kind is StepKind.PROMOTE else None
+        return limits.replica if command.promotes else None
 
     def _connection(self, command: Command) -> ConnectionSettings:
         return self._fence_connection if _is_waited_for(command) else self._settings.connection
 
-    async def _verify(self, command: VerifyCommand) -> StepResult:
-        affected = (*((command.instance,) if command.instance is not None else ()), *command.followers)
-        states = await asyncio.gather(*(self.read(server) for server in affected))
-        differences = [
-            f"{state.key}: {state.reading.error}"
-            if not state.reading.last_check_valid
-            else what_differs(state, command)
-            for state in states
-        ]
-        if command.instance is not None and not differences[0] and command.recovery.kind not in _ABOUT_ANOTHER_SERVER:
-            check = partial(why_no_commits, within=self._settings.limits.connect_wait)
-            if problem := await self._ask(command.instance, check, otherwise="it does not respond"):
-                differences.append(f"applications cannot commit on {command.instance.key}: {problem}")
-        former = command.former
-        extra = "" if former is None else await self._extra(former, states[0])
-        if former is not None and extra:
-            differences.append(f"{former.key} has {extra}, which {states[0].key} lacks")
-        differing = "; ".join(filter(None, differences))
-        reading = states[0] if command.instance is not None and states[0].reading.last_check_valid else None
-        if differing:
-            number, failed = command.step.number, StepState.FAILED
-            if extra:
-                return ErrantResult(number, failed, error=differing, reading=reading, errant=extra)
-            return StepResult(number, failed, error=differing, reading=reading)
-        outcome = "every server is in the expected state"
-        return StepResult(command.step.number, StepState.DONE, outcome, reading=reading)
-
-    async def _extra(self, former: Instance, present: Instance) -> str:
-        """Return the errant transactions of an old primary that is read-only; empty if they are not known."""
-        state = await self.read(former)
-        known = state.reading.last_check_valid and present.reading.last_check_valid
-        return str(extra_of(state, present) or "") if known else ""
+    async def _why_no_commits(self, primary: Instance) -> str:
+        check = partial(why_no_commits, within=self._settings.limits.connect_wait)
+        return await self._ask(primary, check, otherwise="it does not respond")
 
     async def read(self, instance: Instance, *, settings: bool = False) -> Instance:
         """Read an instance again without changing it; an unreachable one is returned as invalid.
@@ -499,6 +505,28 @@ def _in_thread(pool: Threads, call: Callable[..., T], *arguments: object) -> asy
     return asyncio.wrap_future(pool.submit(call, *arguments))
 
 
+def _retry_policy(command: Command, guard: LeaseGuard, limits: StepLimits) -> RetryPolicy | None:
+    """Return how long a step that begins now tries to get an answer; None: it makes one attempt."""
+    step, now_s, check_lease = command.step, monotonic_s(), partial(guard.check, 0)
+    match command:
+        case FenceCommand():  # The failure timeout was its wait. It is repeated as a new step.
+            return None
+        case RescueCommand(timeout=timeout, lasting=True):
+            return RetryPolicy(timeout, check=guard.wait_on)
+        case RescueCommand(timeout=timeout):
+            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
+        case CatchUpCommand(keeps_up=False) if step.source == command.source:
+            timeout = min(command.timeout, limits.write_block)
+            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
+        case ApplierCommand(timeout=timeout):
+            return RetryPolicy(max(timeout, limits.replica), check=guard.wait_on)
+        case ChangeCommand():
+            timeouts = (operation.timeout for operation in step.operations if isinstance(operation, Wait))
+            return RetryPolicy(max((limits.replica, *timeouts)), check=guard.wait_on)
+        case _:
+            return RetryPolicy(limits.replica, check=check_lease)
+
+
 def _run(work: AnyWork) -> StepResult:
     """Run a step once.
 
@@ -509,7 +537,7 @@ def _run(work: AnyWork) -> StepResult:
     try:
         if work.guard.older_until_ns is not None:
             work.session.take(work.guard)
-        return _STEPS[work.command.step.kind](work)
+        return _EXECUTORS[type(work.command)](work)
     except StepFailed as failed:
         _require_new_privileges(work.session, failed.refusal)
         return work.failed(failed.error, failed.remaining)

@@ -26,10 +26,10 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import (
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_operations
+from services.recovery.core.steps.operations import (
     AllowWriteTransactions,
     Kill,
     KillSessions,
@@ -41,24 +41,30 @@ from services.recovery.core.operations import (
     SetReadOnly,
     SetSemiSync,
 )
+from services.recovery.execute.privileged_clients import (
+    WATCH,
+    StillWritten,
+    how_read_only,
+    note_privileged_clients,
+    release_as_replica,
+)
 from services.recovery.execute.session import Ahead, Session
-from services.recovery.execute.steps import (
+from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import (
     AnyWork,
     StepFailed,
+    Work,
     application_sessions,
     describe,
     end_application_sessions,
     keep_read_lock,
 )
-from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.own_writes import own_position
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, WaitCause
 
-WATCH: Final = timedelta(milliseconds=500)
-"""Enough for clients that reconnect immediately or after a short pause; applications use the new primary by then."""
 _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
 _LONGEST_PENDING: Final = timedelta(seconds=2.5)
@@ -67,7 +73,22 @@ _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
 
 
-def fence(work: AnyWork) -> StepResult:
+def fence(work: Work[FenceCommand]) -> StepResult:
+    """Make a former primary read-only; if it already replicates, it stays an ordinary replica."""
+    if not work.command.urgent and not work.instance.stalled:
+        note_privileged_clients(work)
+    result = _make_read_only(work)
+    if not isinstance(result, FenceResult) or result.reading is None or not work.session.dialect.mariadb:
+        return result
+    if work.command.urgent or not result.reading.replicating or work.instance.overrides_fence:
+        return _judged(work, result)
+    try:
+        return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
+    except StillWritten as written:
+        return _judged(work, replace(result, outcome=f"{result.outcome}; {written.error}", reading=work.read()))
+
+
+def _make_read_only(work: AnyWork) -> StepResult:
     """Make a former primary read-only, kill application sessions, and read the server."""
     if is_still_stalled(work.session, work.instance):
         return _lock_out(work)
@@ -114,13 +135,13 @@ def _operations(work: AnyWork) -> Operations:
         actual = work.session.read_semi_sync(actual)
     waits_as_planned = bool(actual.semi_sync.source_enabled) is bool(assumed.semi_sync.source_enabled)
     if assumed.stalled or assumed.flavor is not actual.flavor or not waits_as_planned:
-        planned = sequences.make_read_only(actual)
+        planned = fence_operations(actual)
     if is_offline:  # An earlier fence was started but not completed.
         return tuple(dict.fromkeys((*planned, AllowWriteTransactions(), SetOfflineMode(False))))
     return planned
 
 
-def judged(work: AnyWork, fenced: FenceResult) -> FenceResult:
+def _judged(work: AnyWork, fenced: FenceResult) -> FenceResult:
     """Return the result of a fence of MariaDB; it has failed if the server's own position cannot be stopped."""
     assert fenced.reading is not None
     if fenced.reading.super_read_only or work.session.lock_keeper() is not None:
@@ -276,10 +297,3 @@ def _writers_among(work: AnyWork, connection_ids: set[int]) -> list[int]:
         return []
     active = {client.id for client in work.clients() if not client.is_idle and not client.is_queued}
     return sorted(connection_ids & (active | work.session.uncommitted()))
-
-
-def how_read_only(unbound: str | None) -> str:
-    """Return a text about how far a MariaDB server is read-only, from the result of `unbound_accounts`."""
-    if unbound is None:
-        return "read-only for every account"
-    return f"read-only, but {unbound}" if unbound else "read-only"

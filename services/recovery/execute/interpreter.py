@@ -12,9 +12,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.commands import StepResult
-from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.operations import (
+from services.recovery.core.positions import applied_all, channel_from
+from services.recovery.core.replicate_from import UNKNOWN_HOST, changed_settings
+from services.recovery.core.steps.operations import (
     ChangeSource,
     ExpectPassword,
     ExpectSource,
@@ -31,7 +31,6 @@ from services.recovery.core.operations import (
     Threads,
     Wait,
     WaitForAnonymous,
-    WaitForClients,
     WaitForLogin,
     WaitForPosition,
     WaitForReplication,
@@ -39,25 +38,14 @@ from services.recovery.core.operations import (
     WaitForTransactions,
     channel_named,
 )
-from services.recovery.core.positions import applied_all, channel_from
-from services.recovery.core.replicate_from import UNKNOWN_HOST, changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import end_waiting_appliers, has_reached
-from services.recovery.execute.client_drain import drain_readers
+from services.recovery.execute.channels import change_to_address, has_executed, thread_errors, why_not_applying
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
-from services.recovery.execute.steps import (
-    AnyWork,
-    StepFailed,
-    Work,
-    change_to_address,
-    describe,
-    has_executed,
-    thread_errors,
-    why_not_applying,
-)
 from services.recovery.execute.upstream import expect_password, upstream_password
 from services.recovery.execute.waiting import polls
-from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout
+from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
+from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -75,35 +63,6 @@ _POSITION_REFUSED: Final = (1236, 13114)
 
 Starter = Callable[[AnyWork, Operations], object]
 """Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
-
-
-def change(work: AnyWork) -> StepResult:
-    """Run the operations of a step, or of its rollback, in order."""
-    step, before = work.command.step, work.session.read_settings(work.read())
-    for wait in step.operations_of(WaitForClients):
-        return work.done(drain_readers(work, wait.timeout))
-    for expected in step.operations_of(ExpectSource):
-        channel = channel_named(before, expected.channel)
-        if channel is None or channel.source not in (expected.source, step.source):
-            now = "no server" if channel is None else channel.source
-            problem = (
-                f"it now replicates from {now}, not from {expected.source} as when this was planned; plan it again"
-            )
-            return work.failed(problem, step.operations)
-        if channel.source != expected.source and channel.replicating:
-            return work.done(f"it already replicated from {step.source}")
-    try:
-        interpret(work, step.operations, before)
-    except StepFailed:
-        work.session.close()  # It may be inside a transaction, and a rollback would use it too.
-        raise
-    except (ServerTimeout, ConnectionLost) as lost:
-        if step.repeatable or lost.endpoint != str(work.session.key):
-            raise
-        return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
-    if waits := step.operations_of(Wait):
-        return work.done(waits[-1].goal)
-    return work.done("nothing was changed" if step.kind is StepKind.UNDO else step.purpose)
 
 
 def interpret(work: AnyWork, operations: Operations, before: Instance) -> None:

@@ -8,7 +8,6 @@ from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.commands import AttachCommand, CompareCommand, InventoryResult, StepResult
 from services.recovery.core.inventory import (
     Inventory,
     Table,
@@ -22,11 +21,13 @@ from services.recovery.core.inventory import (
 )
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
+from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, PrepareCommand
 from services.recovery.execute.accounts import ReplicationAccount
-from services.recovery.execute.rejoin import channel_to_copy
+from services.recovery.execute.attach import channel_to_copy
 from services.recovery.execute.session import Session
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
+from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
@@ -91,7 +92,7 @@ def compare(work: Work[CompareCommand]) -> StepResult:
     return work.done(f"it has the tables of {command.step.source}{note}")
 
 
-def prepare(work: Work[AttachCommand]) -> StepResult:
+def prepare(work: Work[PrepareCommand]) -> StepResult:
     """Check both servers before either is changed, and load the plugins for a clone; also runs on the donor."""
     step, state = work.command.step, work.read()
     plugins = {install.name for install in step.operations_of(InstallPlugin)}

@@ -8,22 +8,17 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.commands import RescueCommand, StepResult
 from services.recovery.core.model.errors import HoldOver
-from services.recovery.core.operations import Operation, StartReplica, StartRescue, StopReplica, Threads
 from services.recovery.core.positions import executed, missing, union, without
-from services.recovery.execute.applier import end_waiting_appliers
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import Operation, StartReplica, StartRescue, StopReplica, Threads
+from services.recovery.core.steps.rescue import RescueCommand
+from services.recovery.execute.applier import end_waiting_appliers, unblock_applier
+from services.recovery.execute.channels import thread_errors
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.interpreter import BACKED_UP
-from services.recovery.execute.steps import (
-    AnyWork,
-    StepFailed,
-    Work,
-    end_application_sessions,
-    thread_errors,
-    unblock_applier,
-)
 from services.recovery.execute.waiting import ProgressDeadline
+from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.runtime.clock import monotonic_s

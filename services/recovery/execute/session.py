@@ -29,8 +29,8 @@ from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.software import Software
-from services.recovery.core.operations import Kill, Operation
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
+from services.recovery.core.steps.operations import Kill, Operation
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.mysql.auth_plugins import AuthPlugin

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from services.recovery.core.commands import StepResult
-from services.recovery.core.operations import (
+from services.recovery.core.procedures.upstream import spent_channels
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import (
     ConnectUpstream,
     ExpectPassword,
     Operations,
@@ -13,11 +14,10 @@ from services.recovery.core.operations import (
     SetFilters,
     StopReplica,
 )
-from services.recovery.core.procedures.upstream import spent_channels
 from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.session import Session
-from services.recovery.execute.steps import AnyWork, StepFailed
+from services.recovery.execute.work import AnyWork, StepFailed
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_option

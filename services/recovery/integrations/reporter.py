@@ -15,12 +15,12 @@ from opentelemetry.metrics import Histogram, Meter, Observation
 
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
-from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.trace import detection_of, trace_ids, trace_of
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-def _harmless(report: Callable[[Reporter, Record], None]) -> Callable[[Reporter, Record], None]:
+def _harmless(report: Callable[[Reporter, JournalRecord], None]) -> Callable[[Reporter, JournalRecord], None]:
     """Return a method that logs its errors: the caller is in the middle of a recovery."""
 
     @wraps(report)
-    def safe(reporter: Reporter, record: Record) -> None:
+    def safe(reporter: Reporter, record: JournalRecord) -> None:
         try:
             report(reporter, record)
         except Exception:
@@ -93,7 +93,7 @@ class Reporter:
         self._unknown.add(0)
 
     @_harmless
-    def began(self, record: Record) -> None:
+    def began(self, record: JournalRecord) -> None:
         """Store the evidence with which a recovery began; the node that ends the recovery adds it to the trace."""
         state, failed = self._node_state, record.recovery.failed
         if self._tracing is not None:
@@ -102,7 +102,7 @@ class Reporter:
             )
 
     @_harmless
-    def ended(self, record: Record) -> None:
+    def ended(self, record: JournalRecord) -> None:
         """Report an ended recovery, if this node ended it."""
         recovery = record.recovery
         detection = self._detections.pop(recovery.recovery_id, ())

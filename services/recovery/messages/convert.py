@@ -24,7 +24,6 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
 from services.recovery.core.cluster.attempts import Attempt
-from services.recovery.core.cluster.record import effects_of
 from services.recovery.core.cluster.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
@@ -46,10 +45,17 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
 )
 from services.recovery.core.model.planned_work import PlannedWork, Roll
-from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
+from services.recovery.core.model.recovery import (
+    Acknowledgement,
+    InterruptedStep,
+    JournalRecord,
+    Recovery,
+    StoredInterruption,
+)
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import Operation, Operations, Wait, sql_of
 from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
+from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.operations import Operation, Operations, Wait, sql_of
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
@@ -325,11 +331,11 @@ def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
         hold=duration_to_proto(step.hold),
         data=step_to_proto(step, journal=True).SerializeToString(),
         instance="" if step.instance is None else str(step.instance),
-        effects=list(map(_effect_number, effects_of(step))),
+        effects=list(map(_effect_number, command_class(step).effects(step))),
     )
 
 
-def record_from_proto(message: journal_pb2.RecoveryRecord) -> Record:
+def record_from_proto(message: journal_pb2.RecoveryRecord) -> JournalRecord:
     recovery = pb.Recovery.FromString(message.data)
     recovery.fencing_token = message.fencing_token
     stored_recovery = recovery_from_proto(
@@ -337,7 +343,7 @@ def record_from_proto(message: journal_pb2.RecoveryRecord) -> Record:
         tuple(_step_from_record(step) for step in message.steps),
         tuple(_interruption_from_proto(stop) for stop in message.stops),
     )
-    return Record(
+    return JournalRecord(
         recovery=replace(stored_recovery, acknowledgement=_acknowledgement(message)),
         open=message.open,
         fencing_token=message.fencing_token,
@@ -417,7 +423,7 @@ def upstreams_to_proto(upstreams: Iterable[Upstream] | None) -> journal_pb2.Upst
     return None if upstreams is None else journal_pb2.UpstreamList(upstreams=map(upstream_to_proto, upstreams))
 
 
-def promotion_to_proto(primary: PublishedPrimary, record: Record | None) -> health_pb2.Promotion:
+def promotion_to_proto(primary: PublishedPrimary, record: JournalRecord | None) -> health_pb2.Promotion:
     """Return the promotion of a primary; `record` is that of its recovery, None = the journal no longer has it."""
     promotion = health_pb2.Promotion(recovery_id=primary.recovery_id, publish_time=time_to_proto(primary.publish_time))
     if record is not None:

@@ -16,7 +16,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.core.cluster.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
-from services.recovery.core.model.recovery import Precondition, RecoverySelection, Terms
+from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
 from services.shared.runtime.callers import current_caller
@@ -45,22 +45,22 @@ def _catch_up(duration: duration_pb2.Duration, field: str) -> timedelta:
     return timeout
 
 
-def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequest) -> Terms:
-    terms = Terms(
+def options_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequest) -> RecoveryOptions:
+    options = RecoveryOptions(
         key_from_request(request.successor, "successor") if request.successor else None,
         catch_up_timeout=timeout_from_proto(request),
         reason=words_from_request(request.reason, "reason"),
         skip_hooks=request.skip_hooks,
         standby=words_from_request(request.standby, "standby"),
     )
-    if terms.standby and terms.successor is not None:
+    if options.standby and options.successor is not None:
         raise InvalidField("standby", "cannot be given together with a successor")
     if isinstance(request, pb.StartFailoverRequest):
-        return terms
+        return options
     starts = request.start_replication or not request.HasField("start_replication")
     wait = _catch_up(request.wait_for_writes, "wait_for_writes") if request.HasField("wait_for_writes") else None
     return replace(
-        terms,
+        options,
         choose_successor=request.choose_successor,
         start_replication=starts,
         wait_for_writes=wait,

@@ -17,7 +17,7 @@ from pymysql.cursors import DictCursor
 
 from services.discovery.core.schedule import Pool
 from services.discovery.probe.prober import PymysqlProber
-from services.recovery.core import operations as op
+from services.recovery.core.steps import operations as op
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import MASK, Dialect, literal
 from services.shared.mysql.errors import ConnectionLost, ServerUnreachable, error_kind

@@ -307,11 +307,11 @@ async def test_recover_waits_for_the_end_and_tells_it(state: recovery_pb2.Recove
 async def test_recovery_shows_each_step_once_and_ends_with_a_sentence() -> None:
     step, messages = recovery_pb2.Step, []
     fence = step(number=1, kind=recovery_pb2.STEP_KIND_FENCE, instance=P, state=step.STATE_DONE, outcome="it is down")
-    drain = step(number=2, kind=recovery_pb2.STEP_KIND_DRAIN, instance=R, state=step.STATE_RUNNING, outcome="7 left")
-    drained = step(number=2, kind=drain.kind, instance=R, state=step.STATE_DONE, outcome="applied")
+    applying = step(number=2, kind=recovery_pb2.STEP_KIND_APPLY, instance=R, state=step.STATE_RUNNING, outcome="7 left")
+    applied = step(number=2, kind=applying.kind, instance=R, state=step.STATE_DONE, outcome="applied")
     state = recovery_pb2.Recovery.STATE_RUNNING
-    for steps in ([fence], [fence, drain], [fence, drain], [fence, drained]):
-        state = recovery_pb2.Recovery.STATE_SUCCEEDED if drained in steps else state
+    for steps in ([fence], [fence, applying], [fence, applying], [fence, applied]):
+        state = recovery_pb2.Recovery.STATE_SUCCEEDED if applied in steps else state
         record = recovery_pb2.Recovery(
             recovery_id=RECOVERY_ID,
             kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
@@ -327,8 +327,8 @@ async def test_recovery_shows_each_step_once_and_ends_with_a_sentence() -> None:
 
     assert done.out.splitlines()[1:5] == [
         "  fence     done    p:3306  it is down",
-        "  drain     running r:3306  7 left",
-        "  drain     done    r:3306  applied",
+        "  apply     running r:3306  7 left",
+        "  apply     done    r:3306  applied",
         "The failover succeeded: r:3306 is now the primary, in place of p:3306.",
     ]
 

@@ -13,12 +13,14 @@ import pymysql
 import pytest
 from pymysql.constants.COMMAND import COM_QUERY
 
-from services.recovery.core.commands import Command, FenceCommand, StepResult, VerifyCommand
-from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
 from services.recovery.core.policy import DEFAULT_POLICY
-from services.recovery.core.procedures.steps import block_step, fence_step, lock_out_step
+from services.recovery.core.steps.block import block_step
+from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import fence_step, lock_out_step
+from services.recovery.core.steps.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule
@@ -53,11 +55,11 @@ async def by_hand(world: LabWorld, server: LabInstance, *operations: Operation) 
     world.snapshot = world.snapshot.with_instances([await world.executor.read(known(world, server), settings=True)])
 
 
-async def run_on_primary(world: LabWorld, step: Step, kind: type[Command] = Command) -> StepResult:
+async def run_on_primary(world: LabWorld, step: Step) -> StepResult:
     primary = known(world, world.fleet.primary)
     # As its own successor it always keeps up, which a block checks first.
     recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
-    return await world.executor.execute(kind(step, recovery, primary), FakeLease(7).guard())
+    return await world.executor.execute(command_class(step)(step, recovery, primary), FakeLease(7).guard())
 
 
 async def has_uptime(server: LabInstance) -> bool:
@@ -102,7 +104,7 @@ async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reco
             if kind is StepKind.BLOCK:
                 result = await run_on_primary(world, block_step(primary))
             else:
-                result = await run_on_primary(world, fence_step(primary), FenceCommand)
+                result = await run_on_primary(world, fence_step(primary))
             assert result.state is StepState.DONE, result.error or result.outcome
         assert not await is_writable(p)
         assert not acknowledged(applications)
@@ -117,7 +119,7 @@ async def test_fence_that_cannot_kill_a_writer_leaves_its_commit_waiting() -> No
         )
         write = asyncio.create_task(p.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=30))
         await eventually(lambda: commits_wait(p), within=10)
-        result = await run_on_primary(world, fence_step(known(world, p)), FenceCommand)
+        result = await run_on_primary(world, fence_step(known(world, p)))
         assert (result.state, write.done()) == (StepState.FAILED, False)
         assert "needs SYSTEM_USER" in result.error
         p.kill()
@@ -153,7 +155,7 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
             for statement in held:
                 session.cursor().execute(statement)
             if kind is RecoveryKind.SWITCHOVER:
-                recovery = replace(recovery, terms=Terms(successor=key_of(r1)))
+                recovery = replace(recovery, options=RecoveryOptions(successor=key_of(r1)))
             else:
                 p.kill()
                 world.fail()
@@ -206,7 +208,7 @@ async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> No
     async with semi_synchronous("p", flavor) as world:
         p = world.fleet.primary
         world.limit(connect_wait=timedelta(milliseconds=100))
-        verify = partial(run_on_primary, world, step_on(known(world, p), StepKind.VERIFY), VerifyCommand)
+        verify = partial(run_on_primary, world, step_on(known(world, p), StepKind.VERIFY))
         assert "acknowledging replicas: 0" in (await verify()).error
         await by_hand(world, p, SetSemiSync(source=False))
         assert (await verify()).state is StepState.DONE

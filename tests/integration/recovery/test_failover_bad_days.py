@@ -22,7 +22,7 @@ import pytest
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.instance import PromotionRule
@@ -69,9 +69,9 @@ async def as_deployed(node_state: LabWorld, fleet: Fleet) -> None:
     node_state.know(fleet["r2"], promotion_rule=PromotionRule.NEUTRAL)
 
 
-def failover(node_state: LabWorld, token: int, terms: Terms | None = None) -> Recovery:
+def failover(node_state: LabWorld, token: int, options: RecoveryOptions | None = None) -> Recovery:
     recovery = replace(new_recovery(node_state.fail(), token), recovery_id=str(uuid.uuid4()))
-    return replace(recovery, terms=terms) if terms is not None else recovery
+    return replace(recovery, options=options) if options is not None else recovery
 
 
 def newest(recovery: Recovery, kind: StepKind, instance: LabInstance | None = None) -> Step:
@@ -270,7 +270,7 @@ async def leader_is_paused_between_its_check_and_its_statement(node_state: LabWo
 
     # Meanwhile the next leader goes on, with its own executor.
     sleeper, node_state.executor = node_state.executor, node_state.fresh_executor()
-    record = await node_state.consensus.adopt(recovery.recovery_id, token + 1)
+    record = await node_state.consensus.resume(recovery.recovery_id, token + 1)
     adopted = RecoveryMachine(replace(record.recovery, fencing_token=token + 1))
     second = node_state.run(adopted, FakeLease(token + 1))
     finished = (await second.finish(await second.resume())).recovery
@@ -353,12 +353,12 @@ async def test_candidate_whose_disk_is_full_gives_way_to_one_that_received_as_mu
                 await eventually(lambda: has_unapplied(r1), within=10)
                 node_state.know(r1, promotion_rule=PromotionRule.PREFER)
                 p.kill()
-                terms = Terms(catch_up_timeout=timedelta(seconds=2))
-                finished = await node_state.execute(failover(node_state, 7, terms))
+                options = RecoveryOptions(catch_up_timeout=timedelta(seconds=2))
+                finished = await node_state.execute(failover(node_state, 7, options))
                 told = finished, finished.error
                 assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), told
                 assert finished.lost_replicas == (key_of(r1),)
-                drain = next(step for step in finished.steps if step.kind is StepKind.DRAIN)
+                drain = next(step for step in finished.steps if step.kind is StepKind.APPLY)
                 assert (drain.instance, drain.state) == (key_of(r1), StepState.FAILED)
                 assert "still to apply" in drain.error
                 assert await is_writable(r2)

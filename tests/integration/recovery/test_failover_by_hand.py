@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from services.recovery.core.hooks import HookPoint
-from services.recovery.core.model.recovery import Record, Terms
+from services.recovery.core.model.recovery import JournalRecord, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
@@ -43,17 +43,17 @@ async def test_dead_server_that_is_named_is_replaced_whatever_hooks_say_and_fenc
         p.kill()
         never_seen(node_state, p)
 
-        async def fail_over(number: int, terms: Terms) -> Record:
-            await node.app.requests.start_on(p.endpoint, RecoveryKind.FORCED_FAILOVER, terms, "", "ada")
+        async def fail_over(number: int, options: RecoveryOptions) -> JournalRecord:
+            await node.app.requests.start_on(p.endpoint, RecoveryKind.FORCED_FAILOVER, options, "", "ada")
             return await node.closed(number)
 
         try:
             async with node.acting():
-                stopped = (await fail_over(1, Terms())).recovery
+                stopped = (await fail_over(1, RecoveryOptions())).recovery
                 assert stopped.state is RecoveryState.FAILED
                 assert "`--skip-hooks` skips the hooks" in stopped.error
 
-                promoted = (await fail_over(2, Terms(skip_hooks=True))).recovery
+                promoted = (await fail_over(2, RecoveryOptions(skip_hooks=True))).recovery
                 assert promoted.state is RecoveryState.SUCCEEDED, promoted.error
                 assert companion.subjects == ["pre_failover/broken"]
                 assert [await is_writable(each) for each in (r, s)].count(True) == 1

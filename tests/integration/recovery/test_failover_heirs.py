@@ -30,7 +30,7 @@ async def test_one_below_the_dead_replica_is_promoted_although_the_leader_change
             node_state.fail(i)
             failover = new_recovery(node_state.fail(p), 7, RecoveryKind.FORCED_FAILOVER)
 
-            finished = await node_state.execute_by_two(failover, StepKind.DRAIN, after=False)
+            finished = await node_state.execute_by_two(failover, StepKind.APPLY, after=False)
 
             assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, finished
             assert (finished.successor, finished.lost_replicas) == (key_of(r), (key_of(i),))

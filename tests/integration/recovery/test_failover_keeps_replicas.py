@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.positions import received
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
@@ -161,7 +161,7 @@ async def test_mariadb_switchover_moves_scheduled_events(lab: Lab) -> None:
     await fleet.caught_up()
     node_state = await LabWorld.of(fleet)
     try:
-        switched = await node_state.switch_over(Terms(successor=key_of(r1)))
+        switched = await node_state.switch_over(RecoveryOptions(successor=key_of(r1)))
         assert switched.state is RecoveryState.SUCCEEDED, told(switched)
         assert (await events(r1))["purge"] == ("ENABLED", "root@%")
 
@@ -191,7 +191,7 @@ async def test_moving_scheduled_events_stops_no_replica(lab: Lab, flavor: Flavor
         await r2.execute("SET sql_log_bin = 0", "DROP EVENT app.purge")
     node_state = await LabWorld.of(fleet)
     try:
-        switched = await node_state.switch_over(Terms(successor=key_of(r1)))
+        switched = await node_state.switch_over(RecoveryOptions(successor=key_of(r1)))
         await insert(r1, 1)
 
         for replica in (p, r2):

@@ -127,7 +127,7 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
         fleet = await lab.deploy("p -> r1{delay=0} r2")
         async with Suite(fleet, tmp_path, nodes=3) as suite:
             await ready(suite, fleet)
-            # The successor cannot apply what it received as long as this lock is held: the recovery waits in DRAIN.
+            # The successor cannot apply what it received as long as this lock is held: the recovery waits in APPLY.
             await fleet["r2"].execute("STOP REPLICA IO_THREAD")
             blocker = fleet["r1"].connect(account=fleet.credentials.root)
             with blocker.cursor() as cursor:
@@ -139,7 +139,7 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
 
             async def is_draining() -> bool:
                 found = await leader.recoveries()
-                return bool(found) and any(step.kind == pb.STEP_KIND_DRAIN for step in found[0].steps)
+                return bool(found) and any(step.kind == pb.STEP_KIND_APPLY for step in found[0].steps)
 
             await eventually(is_draining, within=20, message=suite.logs)
             leader.kill()

@@ -25,7 +25,7 @@ async def test_failover_succeeds_once_the_backup_has_ended_that_kept_the_only_re
         await fleet.permit(Task.CLONE)  # The backup runs as recovery's account, whose sessions are not killed.
         await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
-        node = LabNode(node_state, drain_timeout=timedelta(seconds=1))
+        node = LabNode(node_state, apply_timeout=timedelta(seconds=1))
         try:
             backup = await asyncio.to_thread(r.connect, account=fleet.credentials.management)
             with backup.cursor() as cursor:

@@ -18,7 +18,7 @@ from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_
 BOUNDARIES: Final = (
     StepKind.FENCE,
     StepKind.FREEZE,
-    StepKind.DRAIN,
+    StepKind.APPLY,
     StepKind.PROMOTE,
     StepKind.REPOINT,
     StepKind.VERIFY,

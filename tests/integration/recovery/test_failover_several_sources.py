@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
@@ -33,7 +33,7 @@ async def test_only_the_channel_of_the_dead_source_is_moved(flavor: Flavor) -> N
         try:
             node_state.know(q, cluster_id=OTHER)
             asked = replace(new_recovery(key_of(p), 7, RecoveryKind.SWITCHOVER), recovery_id=str(uuid.uuid4()))
-            handed_over = await node_state.execute(replace(asked, terms=Terms(successor=key_of(r1))))
+            handed_over = await node_state.execute(replace(asked, options=RecoveryOptions(successor=key_of(r1))))
             assert handed_over.state is RecoveryState.SUCCEEDED, told(handed_over)
             await asyncio.gather(insert(r1, 2), insert(q, 1002))
             for each, numbers in ((p, (1, 2)), (r2, (1, 2)), (m, (1, 2, 1001, 1002))):

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, StepKind, StepState
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
@@ -66,7 +66,7 @@ async def test_failover_waits_for_its_replicas_in_every_step(lab: Lab, flavor: F
     await insert(p, 1)
     await eventually(lambda: has_received_all(r1, p), within=10)
     world = await LabWorld.of(fleet)
-    victims = dict.fromkeys((StepKind.FREEZE, StepKind.DRAIN, StepKind.PROMOTE, StepKind.VERIFY), r1)
+    victims = dict.fromkeys((StepKind.FREEZE, StepKind.APPLY, StepKind.PROMOTE, StepKind.VERIFY), r1)
     async with disturbed(world, fault, victims | {StepKind.REPOINT: r2}):
         p.kill()
         finished = await world.recover()
@@ -85,7 +85,7 @@ async def test_switchover_waits_for_the_other_server_that_a_step_reads(lab: Lab,
     world = await LabWorld.of(fleet)
     victims = {StepKind.PREFLIGHT: p, StepKind.CATCH_UP: p, StepKind.DEMOTE: r1, StepKind.BLOCK: r1}
     async with disturbed(world, fault, victims):
-        finished = await world.switch_over(Terms(key_of(r1)))
+        finished = await world.switch_over(RecoveryOptions(key_of(r1)))
 
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), told(finished)
     assert not world.before

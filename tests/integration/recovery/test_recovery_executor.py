@@ -16,13 +16,12 @@ import pymysql
 import pytest
 import pytest_asyncio
 
-from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import SetOfflineMode
-from services.recovery.core.procedures.steps import drain_step
+from services.recovery.core.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.steps.operations import SetOfflineMode
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.mysql.connection import end_statement
 from services.recovery.execute.session import LOCK
@@ -108,7 +107,7 @@ async def test_next_leader_drains_a_replica_whose_long_set_the_journal_did_not_k
     await node_state.look()
     known = node_state.snapshot.instances[key_of(r1)]
     recovery = replace(RECOVERY, failed=key_of(p))
-    command = ApplierCommand(drain_step(known), recovery, known, target=abbreviated(f"{p.server_uuid}:1-9", 20))
+    command = ApplyCommand(apply_step(known), recovery, known, target=abbreviated(f"{p.server_uuid}:1-9", 20))
     drained = await node_state.executor.execute(command, FakeLease(7).guard())
     assert drained.state is StepState.DONE, drained
     assert await rows(r1) == [1]
@@ -290,7 +289,7 @@ async def test_nothing_is_sent_once_the_lease_is_lost_and_the_next_leader_finish
     ) in ([], ())
     assert node_state.consensus.records[RECOVERY_ID].open
 
-    record = await node_state.consensus.adopt(RECOVERY_ID, 9)
+    record = await node_state.consensus.resume(RECOVERY_ID, 9)
     adopted = RecoveryMachine(replace(record.recovery, fencing_token=9))
     second = node_state.run(adopted, FakeLease(9))
     finished = (await second.finish(await second.resume())).recovery

@@ -51,7 +51,7 @@ class Beside:
                 self.holder,
                 self.client,
                 FakeExecutor(fleet),
-                drain_timeout=timedelta(seconds=1),
+                apply_timeout=timedelta(seconds=1),
                 audit=self.stops,
             )
         )

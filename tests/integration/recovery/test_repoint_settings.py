@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.model.step import StepState
-from services.recovery.core.procedures.repoint import repoint_step
+from services.recovery.core.steps.repoint import RepointCommand, repoint_step
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
@@ -90,7 +89,7 @@ async def test_repoint_changes_nothing_but_the_source(lab: Lab, topology: str, f
             known, failed = snapshot.instances[key_of(replica)], key_of(fleet["p"])
             step = repoint_step(known, failed, key_of(fleet["r1"]), successor=failed)
             recovery = replace(RECOVERY, failed=failed)
-            command = ApplierCommand(step, recovery, known)
+            command = RepointCommand(step, recovery, known)
             result = await executor.execute(command, FakeLease(7).guard())
             assert (result.state, result.outcome) == (StepState.DONE, f"replicates from {key_of(fleet['r1'])}"), result
             assert await shown(replica) == before
@@ -114,7 +113,7 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
             await replica.execute("STOP REPLICA IO_THREAD")
             before, known = (await shown(replica), await replica.query(appliers)), snapshot.instances[key_of(replica)]
             step = repoint_step(known, failed, key_of(fleet["r1"]), successor=failed)
-            command = ApplierCommand(step, replace(RECOVERY, failed=failed), known)
+            command = RepointCommand(step, replace(RECOVERY, failed=failed), known)
             result = await executor.execute(command, FakeLease(7).guard())
             assert result.done, result
             assert (await shown(replica), await replica.query(appliers)) == before

@@ -12,7 +12,7 @@ import pymysql
 import pytest
 from hypothesis import given, settings
 
-from services.recovery.core.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
+from services.recovery.core.steps.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.mysql.connect import ConnectionSettings

@@ -11,9 +11,9 @@ from typing import Final
 import pymysql
 import pytest
 
-from services.recovery.core.commands import ApplierCommand
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.steps.catch_up import CatchUpCommand
 from services.shared.topology.instance import PromotionRule
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
@@ -32,7 +32,7 @@ async def test_primary_hands_over_and_back_and_nothing_is_lost(flavor: Flavor) -
         administrators = [await asyncio.to_thread(each.connect) for each in fleet]
         try:
             await insert(fleet["p"], 1)
-            finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"])))
             assert finished.state is RecoveryState.SUCCEEDED, finished
             assert finished.write_block is not None
             assert await is_writable(fleet["r1"])
@@ -45,7 +45,9 @@ async def test_primary_hands_over_and_back_and_nothing_is_lost(flavor: Flavor) -
                 assert await fleet["p"].variable("rpl_semi_sync_source_enabled") == "OFF"
 
             # And back, to a server that was the primary before: its channel was made by the first switchover.
-            finished = await node_state.switch_over(Terms(key_of(fleet["p"]), start_replication=False), fleet["r1"])
+            finished = await node_state.switch_over(
+                RecoveryOptions(key_of(fleet["p"]), start_replication=False), fleet["r1"]
+            )
             assert finished.state is RecoveryState.SUCCEEDED, finished
             assert await is_writable(fleet["p"])
             await insert(fleet["p"], 3)
@@ -102,7 +104,7 @@ async def long_transaction(node_state: LabWorld, fleet: Fleet) -> None:
         return bool(rows)
 
     await eventually(is_old, within=10)
-    finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.FAILED
     assert "has been changing data for" in finished.error
     assert {step.kind for step in finished.steps} == {StepKind.PREFLIGHT, StepKind.CHOOSE, StepKind.AWAIT_WRITES}
@@ -118,7 +120,7 @@ async def target_never_catches_up(node_state: LabWorld, fleet: Fleet) -> None:
     with blocker.cursor() as cursor:
         cursor.execute("LOCK TABLES app.writes READ")
     await insert(fleet["p"], 2)
-    finished = await node_state.switch_over(Terms(key_of(fleet["r1"]), catch_up_timeout=timedelta(seconds=1)))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"]), catch_up_timeout=timedelta(seconds=1)))
     blocker.close()
     assert finished.state is RecoveryState.FAILED
     assert "not within 1 s; still to apply" in finished.error
@@ -136,7 +138,7 @@ async def target_falls_behind_right_before_the_block(node_state: LabWorld, fleet
         await insert(fleet["p"], 3)
 
     node_state.before[StepKind.BLOCK] = fall_behind
-    finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.FAILED
     assert "nothing was blocked" in finished.error
     assert "does not keep up" in finished.error
@@ -151,7 +153,7 @@ async def target_lacks_something_while_writes_are_blocked(node_state: LabWorld, 
     step = Step(1, StepKind.CATCH_UP, r1, source=p)
     more = f"{fleet['p'].server_uuid}:1-1000000"
     known, timeout = node_state.snapshot.instances[r1], timedelta(seconds=60)
-    command = ApplierCommand(step, replace(RECOVERY, failed=p), known, target=more, timeout=timeout)
+    command = CatchUpCommand(step, replace(RECOVERY, failed=p), known, target=more, timeout=timeout)
     result = await node_state.executor.execute(command, FakeLease(7).guard())
     assert result.state is StepState.FAILED
     assert "not within 0.3 s; still to apply" in result.error
@@ -169,7 +171,7 @@ async def privilege_is_taken_away_half_way(node_state: LabWorld, fleet: Fleet) -
         node_state.executor.release([key_of(r1)])  # Only a new session notices.
 
     node_state.before[StepKind.PROMOTE] = revoke
-    finished = await node_state.switch_over(Terms(key_of(r1)))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
     await change_account(f"GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO {user}")
     assert finished.state is RecoveryState.FAILED
     assert "could not be promoted: SET GLOBAL read_only = OFF: Access denied" in finished.error
@@ -187,7 +189,7 @@ async def target_dies_after_the_block(node_state: LabWorld, fleet: Fleet) -> Non
         node_state.executor.release([key_of(r1)])
 
     node_state.after[StepKind.BLOCK] = kill
-    finished = await node_state.switch_over(Terms(key_of(r1)))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
     assert finished.state is RecoveryState.FAILED
     assert "did not catch up" in finished.error
     assert finished.write_block is not None
@@ -199,7 +201,7 @@ async def straggler_is_sent_away(node_state: LabWorld, fleet: Fleet) -> None:
     straggler = await asyncio.to_thread(fleet["p"].connect, account=fleet.credentials.root)
     with straggler.cursor() as cursor:
         cursor.execute("LOCK TABLES app.writes WRITE")
-    finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.SUCCEEDED, finished
     assert finished.stall is not None
     assert finished.stall > timedelta(seconds=1), "it was waited for as long as that"
@@ -237,8 +239,8 @@ async def test_bad_days_of_a_failover_end_as_it_was_before_or_with_another_succe
 
 async def fail_over(node_state: LabWorld, token: int) -> Recovery:
     recovery = new_recovery(node_state.fail(), token)
-    terms = Terms(catch_up_timeout=timedelta(seconds=1))
-    return await node_state.execute(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
+    options = RecoveryOptions(catch_up_timeout=timedelta(seconds=1))
+    return await node_state.execute(replace(recovery, recovery_id=str(uuid.uuid4()), options=options))
 
 
 async def assert_goes_on(fleet: Fleet) -> None:

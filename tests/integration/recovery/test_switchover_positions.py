@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, StepKind
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
@@ -29,7 +29,7 @@ async def test_primary_without_gtid_hands_over_and_back_and_nothing_is_lost(flav
             await sibling_is_late(node_state, fleet)
 
             # And back; the old primary is told where to begin, and does when somebody starts it.
-            finished = await node_state.switch_over(Terms(key_of(p), start_replication=False), r1)
+            finished = await node_state.switch_over(RecoveryOptions(key_of(p), start_replication=False), r1)
             assert finished.state is RecoveryState.SUCCEEDED, told(finished)
             await insert(p, 5)
             await eventually(lambda: has(r2, 5), within=10)
@@ -59,7 +59,7 @@ async def test_old_primary_may_write_to_its_log_what_changes_no_data(flavor: Fla
         try:
             # Once the new primary is about to take writes, and the place is known where both stand.
             node_state.before[StepKind.PROMOTE] = begin_to_flush
-            finished = await node_state.switch_over(Terms(key_of(r1), catch_up_timeout=timedelta(seconds=4)))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(r1), catch_up_timeout=timedelta(seconds=4)))
             for task in flushing:
                 task.cancel()
             assert (finished.state, finished.lost_replicas) == (RecoveryState.SUCCEEDED, ()), told(finished)
@@ -89,7 +89,7 @@ async def test_target_whose_applier_was_stopped_to_tell_where_it_is_goes_on_when
 
         try:
             node_state.after[StepKind.BLOCK], node_state.before[StepKind.PROMOTE] = spoil, revoke
-            finished = await node_state.switch_over(Terms(key_of(r1)))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
             assert finished.state is RecoveryState.FAILED, finished
             assert await is_writable(p)
             await insert(p, 3)
@@ -108,7 +108,7 @@ async def test_rollback_keeps_the_primary_read_only_beside_a_target_that_an_oper
         node_state = await LabWorld.of(fleet)
         try:
             node_state.after[StepKind.BLOCK] = lambda: r1.execute("SET GLOBAL read_only = OFF")
-            finished = await node_state.switch_over(Terms(key_of(r1)))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
             assert finished.state is RecoveryState.FAILED, finished
             assert "two servers could accept writes" in finished.error
             assert not await is_writable(p)
@@ -131,7 +131,7 @@ async def target_falls_behind_right_before_the_block(node_state: LabWorld, fleet
         await insert(p, 2)
 
     node_state.before[StepKind.BLOCK] = fall_behind
-    finished = await node_state.switch_over(Terms(key_of(r1)))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
     blocker.close()
     assert finished.state is RecoveryState.FAILED
     assert "does not keep up" in finished.error, finished.error
@@ -159,7 +159,7 @@ async def sibling_is_late(node_state: LabWorld, fleet: Fleet) -> None:
 
     node_state.before[StepKind.BLOCK] = fall_behind
     node_state.after[StepKind.PROMOTE] = catch_up
-    finished = await node_state.switch_over(Terms(key_of(r1)))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
     assert finished.state is RecoveryState.SUCCEEDED, told(finished)
     print(f"writes were blocked for {finished.write_block}")
     for each in (p, r2):
@@ -177,7 +177,7 @@ async def somebody_writes_at_the_old_primary(node_state: LabWorld, fleet: Fleet)
         await eventually(lambda: has(r2, 6), within=10)
 
     node_state.after[StepKind.PROMOTE] = write
-    finished = await node_state.switch_over(Terms(key_of(r1), catch_up_timeout=timedelta(seconds=2)))
+    finished = await node_state.switch_over(RecoveryOptions(key_of(r1), catch_up_timeout=timedelta(seconds=2)))
     assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, finished
     assert set(finished.lost_replicas) == {key_of(p), key_of(r2)}
     old = finished.last_step(StepKind.REPOINT, key_of(p))

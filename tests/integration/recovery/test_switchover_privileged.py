@@ -13,7 +13,7 @@ import pytest
 
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.runtime.clock import utc_now
@@ -37,7 +37,7 @@ async def test_administrators_that_write_all_the_time_lose_nothing_in_a_switchov
         try:
             with writers(p, pairs=1, pause_s=0.02) as applications:
                 await eventually(lambda: all(each.count > 5 for each in applications), within=10)
-                finished = await node_state.switch_over(Terms(key_of(r1)))
+                finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
                 assert finished.state is RecoveryState.SUCCEEDED, told(finished)
                 assert finished.loss is not None
                 assert finished.loss.state is LossState.PROVEN_NONE
@@ -62,7 +62,7 @@ async def test_privileged_application_that_reconnects_late_cannot_write_to_the_o
     connect = partial(pymysql.connect, host=p.host, port=p.port, user=app.user, password=app.password)
     try:
         with await asyncio.to_thread(connect):
-            finished = await world.switch_over(Terms(key_of(r1)))
+            finished = await world.switch_over(RecoveryOptions(key_of(r1)))
         assert finished.state is RecoveryState.SUCCEEDED, told(finished)
         with await asyncio.to_thread(connect) as connection, pytest.raises(pymysql.MySQLError, match="1792"):
             await asyncio.to_thread(connection.query, "INSERT INTO app.writes (id) VALUES (1)")
@@ -88,7 +88,7 @@ async def test_old_primary_stays_fenced_if_an_administrator_can_reach_it(
     await p.execute("CREATE USER boss", *grants, "RENAME USER root@'%' TO root@'127.0.0.1'")
     world = await LabWorld.of(fleet)
     try:
-        finished = await world.switch_over(Terms(key_of(r1)))
+        finished = await world.switch_over(RecoveryOptions(key_of(r1)))
     finally:
         world.executor.stop()
     assert finished.state is RecoveryState.SUCCEEDED, told(finished)
@@ -127,7 +127,7 @@ async def test_client_that_overrides_tx_read_only_loses_nothing_in_a_switchover(
     try:
         with application:
             await eventually(lambda: application.count, within=10)
-            finished = await world.switch_over(Terms(key_of(r1)))
+            finished = await world.switch_over(RecoveryOptions(key_of(r1)))
             await tries_again(application)
             rejoin = replace(new_recovery(key_of(p), 7, RecoveryKind.REJOIN), successor=key_of(r1))
             await world.look()
@@ -158,7 +158,7 @@ async def test_old_primary_that_a_client_writes_to_after_a_switchover_is_locked(
     application = await overriding_writer(p)
     world = await LabWorld.of(fleet)
     try:
-        assert (await world.switch_over(Terms(key_of(r1)))).state is RecoveryState.SUCCEEDED
+        assert (await world.switch_over(RecoveryOptions(key_of(r1)))).state is RecoveryState.SUCCEEDED
         with application:
             await eventually(lambda: application.count, within=10)
             await world.look()
@@ -191,7 +191,7 @@ async def test_what_mysql_still_logs_while_it_is_read_only_is_handed_over_or_nam
                 await p.execute("SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
 
             node_state.after[StepKind.BLOCK] = overrule
-            finished = await node_state.switch_over(Terms(key_of(r1)))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
             assert finished.state is RecoveryState.FAILED, told(finished)
             assert f"{key_of(p)} is writable again" in finished.error
             assert await is_writable(p)
@@ -202,7 +202,7 @@ async def test_what_mysql_still_logs_while_it_is_read_only_is_handed_over_or_nam
             node_state.after[StepKind.BLOCK] = partial(p.execute, "XA COMMIT 'x2'")
             # Another one ends after the promotion: that is named, and the old primary stays apart.
             node_state.after[StepKind.PROMOTE] = partial(p.execute, "XA COMMIT 'x3'")
-            finished = await node_state.switch_over(Terms(key_of(r1)))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
             assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, told(finished)
             assert set(await rows(r1)) == {1, 2}
             assert finished.lost_replicas == (key_of(p),)

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
@@ -60,7 +60,7 @@ async def hand_over_twice(
     recovery = replace(
         new_recovery(key_of(primary), token, RecoveryKind.SWITCHOVER),
         recovery_id=str(uuid.uuid4()),
-        terms=Terms(key_of(target)),
+        options=RecoveryOptions(key_of(target)),
     )
     return await node_state.execute_by_two(recovery, boundary, after=after)
 

@@ -49,7 +49,7 @@ async def test_switchover_is_carried_out_by_whoever_leads_and_survives_the_death
             started = await start(leader, fleet["p"], fleet["r1"])
             recovery = await ended(suite, leader, started)
             assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-            assert (recovery.started_by, recovery.terms.reason, recovery.epoch) == ("ada", "kernel", 2)
+            assert (recovery.started_by, recovery.options.reason, recovery.epoch) == ("ada", "kernel", 2)
             assert recovery.HasField("write_block")
             await assert_only_writable(fleet, fleet["r1"])
             await insert(fleet["r1"], 1)

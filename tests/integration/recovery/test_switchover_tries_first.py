@@ -14,7 +14,7 @@ import pymysql
 import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.registry.policy import Durability
@@ -35,11 +35,11 @@ async def world(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[LabWo
     world.executor.stop()
 
 
-async def switch_over(world: LabWorld, policy: PlanningPolicy = DEFAULT_POLICY, **terms: object) -> Recovery:
+async def switch_over(world: LabWorld, policy: PlanningPolicy = DEFAULT_POLICY, **options: object) -> Recovery:
     await world.look()
     recovery = new_recovery(key_of(world.fleet["p"]), 7, RecoveryKind.SWITCHOVER)
-    wanted = replace(Terms(key_of(world.fleet["r1"])), **terms)  # type: ignore[arg-type]
-    return await world.execute(replace(recovery, recovery_id=str(uuid.uuid4()), terms=wanted), policy)
+    wanted = replace(RecoveryOptions(key_of(world.fleet["r1"])), **options)  # type: ignore[arg-type]
+    return await world.execute(replace(recovery, recovery_id=str(uuid.uuid4()), options=wanted), policy)
 
 
 async def set_account(server: LabInstance, state: str) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
@@ -31,7 +31,7 @@ async def switch_over_by_name(fleet: Fleet) -> Recovery:
     try:
         await world.reach(p, "localhost")
         switchover = new_recovery(key_of(p), 7, RecoveryKind.SWITCHOVER)
-        return await world.execute(replace(switchover, terms=Terms(named.key)))
+        return await world.execute(replace(switchover, options=RecoveryOptions(named.key)))
     finally:
         world.executor.stop()
 

@@ -11,7 +11,7 @@ import pytest
 
 from services.discovery.core.model import ProbeDepth
 from services.discovery.probe.session import Session
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
@@ -61,7 +61,7 @@ async def test_primary_hands_over_dies_and_rejoins(lab: Lab, flavor: Flavor, ver
     try:
         await insert(p, 1)
         await look(node_state)
-        handed_over = await execute(node_state, p, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r1)))
+        handed_over = await execute(node_state, p, RecoveryKind.SWITCHOVER, options=RecoveryOptions(key_of(r1)))
         assert handed_over.state is RecoveryState.SUCCEEDED, told(handed_over)
         await insert(r1, 2)
         await eventually(lambda: all_have(fleet, 1, 2), within=10)
@@ -97,20 +97,20 @@ async def test_fleet_is_upgraded_server_by_server(lab: Lab) -> None:
     try:
         await insert(p, 1)
         await look(node_state)
-        upgraded = await execute(node_state, p, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r1)))
+        upgraded = await execute(node_state, p, RecoveryKind.SWITCHOVER, options=RecoveryOptions(key_of(r1)))
         assert upgraded.state is RecoveryState.SUCCEEDED, told(upgraded)
         await insert(r1, 2)
         await eventually(lambda: all_have(fleet, 1, 2), within=10)
 
         await look(node_state)
-        refused = await execute(node_state, r1, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r2)))
+        refused = await execute(node_state, r1, RecoveryKind.SWITCHOVER, options=RecoveryOptions(key_of(r2)))
         assert refused.state is RecoveryState.FAILED
         assert f"its version {p.version} is lower than {r2.version}" in refused.error
         await insert(r1, 3)
         await eventually(lambda: all_have(fleet, 1, 2, 3), within=10)
 
         policy = PlanningPolicy(lower_replica_version_allowed=True)
-        upgraded = await execute(node_state, r1, RecoveryKind.SWITCHOVER, policy, terms=Terms(key_of(r2)))
+        upgraded = await execute(node_state, r1, RecoveryKind.SWITCHOVER, policy, options=RecoveryOptions(key_of(r2)))
         assert upgraded.state is RecoveryState.SUCCEEDED, told(upgraded)
         await insert(r2, 4)
         await eventually(lambda: all_have(fleet, 1, 2, 3, 4), within=10)

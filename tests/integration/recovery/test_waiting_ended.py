@@ -13,7 +13,7 @@ from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
@@ -47,7 +47,7 @@ async def test_applier_and_copy_that_are_waited_for_are_given_up_at_once() -> No
 
 def failover(node_state: LabWorld, token: int) -> Recovery:
     recovery = replace(new_recovery(node_state.fail(), token), recovery_id=str(uuid.uuid4()))
-    return replace(recovery, terms=Terms(catch_up_timeout=timedelta(seconds=120)))
+    return replace(recovery, options=RecoveryOptions(catch_up_timeout=timedelta(seconds=120)))
 
 
 async def begun(node_state: LabWorld, run: RecoveryRunner, kind: StepKind) -> asyncio.Task[object]:
@@ -65,12 +65,12 @@ async def begun(node_state: LabWorld, run: RecoveryRunner, kind: StepKind) -> as
 
 async def cancelled_while_it_drains(node_state: LabWorld, fleet: Fleet) -> None:
     run = node_state.run(RecoveryMachine(failover(node_state, 3)), FakeLease(3))
-    going = await begun(node_state, run, StepKind.DRAIN)
+    going = await begun(node_state, run, StepKind.APPLY)
     async with asyncio.timeout(10):
         assert (await run.cancel("ada: not now")).cancelled_by == "ada: not now"
         await going
     assert run.recovery.state is RecoveryState.CANCELLED, run.recovery
-    drain = run.recovery.last_step(StepKind.DRAIN)
+    drain = run.recovery.last_step(StepKind.APPLY)
     assert drain is not None
     assert drain.error == "stopped waiting: cancelled by ada: not now"
     assert run.recovery.error == "cancelled by ada: not now; all changes were rolled back"
@@ -81,14 +81,14 @@ async def cancelled_while_it_drains(node_state: LabWorld, fleet: Fleet) -> None:
 async def lease_is_lost_while_it_drains(node_state: LabWorld, fleet: Fleet, let_go: object) -> None:
     lease = FakeLease(5)
     run = node_state.run(RecoveryMachine(failover(node_state, 5)), lease)
-    going = await begun(node_state, run, StepKind.DRAIN)
+    going = await begun(node_state, run, StepKind.APPLY)
     lease.lose()
     with pytest.raises(LeaseLost):
         async with asyncio.timeout(5):
             await going
     assert callable(let_go)
     let_go()
-    record = await node_state.consensus.adopt(run.recovery.recovery_id, 6)
+    record = await node_state.consensus.resume(run.recovery.recovery_id, 6)
     second = node_state.run(RecoveryMachine(replace(record.recovery, fencing_token=6)), FakeLease(6))
     finished = (await second.finish(await second.resume())).recovery
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(fleet["r1"])), finished

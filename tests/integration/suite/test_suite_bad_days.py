@@ -69,7 +69,7 @@ async def stuck(suite: Suite, fleet: Fleet, primary: LabInstance, replicas: Sequ
 
     async def drains() -> bool:
         found = await recovery_of(leader, primary)
-        return found is not None and any(step.kind == pb.STEP_KIND_DRAIN for step in found.steps)
+        return found is not None and any(step.kind == pb.STEP_KIND_APPLY for step in found.steps)
 
     await eventually(drains, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     return blocker

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
-from services.recovery.core.commands import Command, StepResult
-from services.recovery.core.engine.machine import HOLDS, Actions, RecoveryMachine
+from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.steps.command import Command, StepResult
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import NOW
 
@@ -60,7 +60,7 @@ def drive(
                 raise Crash
             commands -= 1
             before(command)
-            must_be_journaled = command.step.kind in HOLDS
+            must_be_journaled = command.hold is not None
             assert not must_be_journaled or (command.step.number, command.step.kind) in journal.intents
             machine.observe(
                 map(fleet.probe, machine.to_read(command.step, everything=command.step.enables_writes)),

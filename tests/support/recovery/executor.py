@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.fence import LockOutCommand
 from services.recovery.ports import LockOut
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
@@ -104,7 +105,7 @@ class FakeExecutor:
         planned = lock_out() if writable else None
         if planned is not None:
             step, guard = planned
-            await self.execute(Command(step, RECOVERY, instance), guard)
+            await self.execute(LockOutCommand(step, RECOVERY, instance), guard)
         return found
 
     def running(self, key: InstanceKey) -> str:

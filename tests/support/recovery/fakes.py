@@ -17,7 +17,7 @@ from services.recovery.core.engine.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryForbidden, RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import BlockerKind, PublishedPrimary
 from services.recovery.core.model.member import Member
-from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery, RecoverySelection
+from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import (
@@ -120,7 +120,7 @@ class FakeJournal:
     """
 
     def __init__(self) -> None:
-        self.records: dict[str, Record] = {}
+        self.records: dict[str, JournalRecord] = {}
         self.primaries: dict[str, PublishedPrimary] = {}
         self.writes = 0
         self.block_periods: list[timedelta] = []
@@ -133,7 +133,7 @@ class FakeJournal:
         block_period: timedelta,
         policy_revision: int = 0,
         notes: Sequence[Member] = (),
-    ) -> Record:
+    ) -> JournalRecord:
         """Open a recovery."""
         del policy_revision
         self.block_periods.append(block_period)
@@ -150,13 +150,13 @@ class FakeJournal:
         self._put(replace(recovery, steps=tuple(steps)), notes, is_open=True)
         return self.records[recovery.recovery_id]
 
-    async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
+    async def resume(self, recovery_id: str, fencing_token: int) -> JournalRecord:
         """Put a record under a newer token."""
         record = await self.get(recovery_id)
         if fencing_token < record.fencing_token:
             raise StaleFencingToken(record.fencing_token, fencing_token)
-        adopted = replace(record.recovery, fencing_token=fencing_token)
-        self.records[recovery_id] = replace(record, fencing_token=fencing_token, recovery=adopted)
+        resumed = replace(record.recovery, fencing_token=fencing_token)
+        self.records[recovery_id] = replace(record, fencing_token=fencing_token, recovery=resumed)
         return self.records[recovery_id]
 
     async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
@@ -169,7 +169,7 @@ class FakeJournal:
             merged[step.number] = step
         self._put(replace(recovery, steps=tuple(merged[number] for number in sorted(merged))), notes, is_open=True)
 
-    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> Record:
+    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> JournalRecord:
         """End a recovery."""
         record = self.records[recovery.recovery_id]
         if record.open:
@@ -177,13 +177,13 @@ class FakeJournal:
         self._put(replace(recovery, steps=record.recovery.steps), notes, is_open=False)
         return self.records[recovery.recovery_id]
 
-    async def get(self, recovery_id: str) -> Record:
+    async def get(self, recovery_id: str) -> JournalRecord:
         """Return one record."""
         if recovery_id not in self.records:
             raise RecoveryUnknown(recovery_id)
         return self.records[recovery_id]
 
-    def _writable(self, recovery: Recovery) -> Record:
+    def _writable(self, recovery: Recovery) -> JournalRecord:
         record = self.records[recovery.recovery_id]
         if record.fencing_token != recovery.fencing_token:
             raise StaleFencingToken(record.fencing_token, recovery.fencing_token)
@@ -194,7 +194,7 @@ class FakeJournal:
         cluster_records.note(self.primaries, recovery.cluster_id, notes)
         self.writes += 1
         closed = None if is_open else datetime.now(UTC)
-        record = Record(recovery, is_open, recovery.fencing_token, self.writes, close_time=closed)
+        record = JournalRecord(recovery, is_open, recovery.fencing_token, self.writes, close_time=closed)
         self.records[recovery.recovery_id] = record
         if self.fail_next:
             self.fail_next -= 1
@@ -277,7 +277,7 @@ def recovery_node(
     executor: Executor,
     *,
     mode: Mode = Mode.ACT,
-    drain_timeout: timedelta = timedelta(seconds=10),
+    apply_timeout: timedelta = timedelta(seconds=10),
     audit: Audit = lambda stop: None,
     planning: PlanningPolicy = DEFAULT_POLICY,
     side_effects: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
@@ -291,7 +291,7 @@ def recovery_node(
         consensus,
         executor,
         audit,
-        drain_timeout,
+        apply_timeout,
         side_effects,
         AgentServicer(lambda: node, list, None, lambda *_: asyncio.sleep(0, "no agent connects")),
     )

@@ -5,22 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.commands import (
-    ApplierCommand,
-    ApplierResult,
-    BlockResult,
-    Command,
-    FenceResult,
-    PreflightResult,
-    PromoteResult,
-    PublishResult,
-    StepResult,
-    VerifyCommand,
-)
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.positions import received, received_position
+from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
+from services.recovery.core.steps.block import BlockResult
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.fence import FenceResult
+from services.recovery.core.steps.operations import ChangeSource, StartReplica, apply_all
+from services.recovery.core.steps.preflight import PreflightResult
+from services.recovery.core.steps.promote import PromoteResult
+from services.recovery.core.steps.publish import PublishResult
+from services.recovery.core.steps.verify import VerifyCommand
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -103,9 +99,9 @@ class FakeFleet:
             case StepKind.CATCH_UP:
                 assert isinstance(command, ApplierCommand)
                 return self._catch_up(command, key)
-            case StepKind.DRAIN:
+            case StepKind.APPLY:
                 assert isinstance(command, ApplierCommand)
-                return self._drain(command, key)
+                return self._apply_relay_log(command, key)
             case StepKind.PROMOTE if key in self.refuse_promotion:
                 remaining = command.step.statements
                 return PromoteResult(number, StepState.FAILED, error="denied", remaining=remaining)
@@ -185,7 +181,7 @@ class FakeFleet:
     def _apply(self, command: Command, key: InstanceKey) -> None:
         self.servers[key] = apply_all(command.step.operations, self.servers[key])
 
-    def _drain(self, command: ApplierCommand, key: InstanceKey) -> StepResult:
+    def _apply_relay_log(self, command: ApplierCommand, key: InstanceKey) -> StepResult:
         number = command.step.number
         if key in self.hangs:
             return StepResult(number, StepState.UNKNOWN, error="the connection ended and the server does not respond")

@@ -10,7 +10,7 @@ from datetime import timedelta
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
-from services.recovery.core.model.recovery import Record
+from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
@@ -29,7 +29,7 @@ class LabNode:
         self,
         lab: LabWorld,
         *,
-        drain_timeout: timedelta = timedelta(seconds=10),
+        apply_timeout: timedelta = timedelta(seconds=10),
         planning: PlanningPolicy = DEFAULT_POLICY,
         side_effect_handlers: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
     ) -> None:
@@ -42,7 +42,7 @@ class LabNode:
                 FakeLease(7),
                 lab.consensus,
                 lab.executor,
-                drain_timeout=drain_timeout,
+                apply_timeout=apply_timeout,
                 audit=lab.stops.append,
                 planning=planning,
                 side_effects=side_effect_handlers,
@@ -79,10 +79,10 @@ class LabNode:
         self.node_state.change_findings((finding,), (), first=False)
         self.app.consider()
 
-    async def closed(self, number: int, *, within: float = 30) -> Record:
+    async def closed(self, number: int, *, within: float = 30) -> JournalRecord:
         """Wait until so many recoveries have ended; return the last of them."""
 
-        async def enough() -> Record | None:
+        async def enough() -> JournalRecord | None:
             ended = [each for each in self.lab.consensus.records.values() if not each.open]
             return ended[number - 1] if len(ended) >= number else None
 

@@ -17,13 +17,13 @@ from services.discovery.core.statements import SELECT_IDLE_EVENTS
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.controller.state import NodeState
-from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
-from services.recovery.core.model.recovery import InterruptedStep, Recovery, Terms
+from services.recovery.core.model.recovery import InterruptedStep, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
@@ -237,9 +237,9 @@ class LabWorld:
         assert not self.before, f"there was no {boundary}"
         assert not self.after, f"there was no {boundary}"
         await self.look()  # The next leader sees what the first one has changed.
-        record = await self.consensus.adopt(recovery.recovery_id, token + 1)
-        adopted = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), policy=policy)
-        second = self.run(adopted, FakeLease(token + 1))
+        record = await self.consensus.resume(recovery.recovery_id, token + 1)
+        resumed = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), policy=policy)
+        second = self.run(resumed, FakeLease(token + 1))
         return (await second.finish(await second.resume())).recovery
 
     async def as_deployed(self) -> None:
@@ -258,11 +258,11 @@ class LabWorld:
         self.executor.release([key_of(each) for each in self.fleet])
         await self.look()
 
-    async def switch_over(self, terms: Terms, primary: LabInstance | None = None) -> Recovery:
+    async def switch_over(self, options: RecoveryOptions, primary: LabInstance | None = None) -> Recovery:
         """Carry out a switchover, from the fleet as it is now."""
         self.snapshot = await snapshot_of(self.executor, tuple(self.fleet))
         recovery = new_recovery(key_of(primary or self.fleet.primary), 7, RecoveryKind.SWITCHOVER)
-        return await self.execute(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
+        return await self.execute(replace(recovery, recovery_id=str(uuid.uuid4()), options=options))
 
 
 class _AllAllowed(Policies):

@@ -16,7 +16,7 @@ from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.server import DOMAIN, ERRORS
 from services.consensus.transport.forward import MethodTable
 from services.recovery.clients.consensus_client import ConsensusClient
-from services.recovery.core.model.recovery import Record
+from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.messages.convert import record_from_proto
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.status import to_status
@@ -95,7 +95,7 @@ class MachineJournal(FakeDirectory, ConsensusClient):
         ConsensusClient.__init__(self, cast(grpc.aio.Channel, self._channel))
 
     @property
-    def kept(self) -> dict[str, Record]:
+    def kept(self) -> dict[str, JournalRecord]:
         """What a watch of the records would tell."""
         kept = self.script.machine.journal.all()
         return {each.recovery_id: record_from_proto(convert.recovery_to_proto(each)) for each in kept}

@@ -15,7 +15,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import HookCall, HookOutcome
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
-from services.recovery.core.model.recovery import InterruptedStep, Record, Recovery
+from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import SideEffectHandlers
@@ -85,7 +85,7 @@ class Node:
                 machine or self.consensus,
                 self.executor,
                 mode=policy,
-                drain_timeout=timedelta(seconds=1),
+                apply_timeout=timedelta(seconds=1),
                 audit=self.stops.append,
                 planning=planning,
                 side_effects=side_effect_handlers,
@@ -136,7 +136,7 @@ class Node:
         self.node_state.change_records(self._records().values(), first=True)
         self.app.consider()
 
-    def _records(self) -> dict[str, Record]:
+    def _records(self) -> dict[str, JournalRecord]:
         return self.consensus.records if self._machine is None else self._machine.kept
 
     async def closed(self) -> Recovery:
@@ -178,9 +178,9 @@ async def quiet(node: Node) -> None:
         await asyncio.sleep(node.app._pace.rest_s if turn == 50 else 0)
 
 
-def past_failover() -> Record:
+def past_failover() -> JournalRecord:
     """Return the record of a failover from `p` to `a`, two days before the readings of the test topologies."""
     failover = Recovery(
         "past", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=RecoveryState.SUCCEEDED, successor=key("a"), epoch=2
     )
-    return Record(failover, open=False, fencing_token=7, log_index=1, close_time=NOW - timedelta(days=2))
+    return JournalRecord(failover, open=False, fencing_token=7, log_index=1, close_time=NOW - timedelta(days=2))

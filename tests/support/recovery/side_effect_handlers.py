@@ -9,10 +9,11 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.commands import Command, HookCommand, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import NO_HOOKS, Hook, HookCall, HookOutcome, HookPoint, Hooks, OnFailure, RunProgram
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.hook import HookCommand
 from services.recovery.ports import SideEffectHandlers
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually

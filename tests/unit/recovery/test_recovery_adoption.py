@@ -43,7 +43,7 @@ def left(journal: MachineJournal) -> list[Step]:
     return [step for step in record.recovery.steps if step.state is StepState.RUNNING]
 
 
-CHANGING = [StepKind.FENCE, StepKind.FREEZE, StepKind.DRAIN, StepKind.PROMOTE, StepKind.REPOINT]
+CHANGING = [StepKind.FENCE, StepKind.FREEZE, StepKind.APPLY, StepKind.PROMOTE, StepKind.REPOINT]
 
 
 @pytest.mark.parametrize("kind", CHANGING)
@@ -87,7 +87,7 @@ async def test_journal_refuses_an_adopter_that_leaves_a_hold_open(journal: Machi
         await eventually(lambda: bool(first.stops), within=5)
     promote = next(step for step in left(journal) if step.kind is StepKind.PROMOTE)
     (record,) = journal.kept.values()
-    adopted = await journal.adopt(record.recovery.recovery_id, journal.grant())
+    adopted = await journal.resume(record.recovery.recovery_id, journal.grant())
     with pytest.raises(JournalRefused, match="HOLD_OPEN"):
         await journal.record(adopted.recovery, [Step(90, StepKind.PROMOTE, promote.instance, state=StepState.RUNNING)])
     assert promote in left(journal)
@@ -105,11 +105,11 @@ async def test_deposed_recovery_stops_whichever_way_it_is_told(
 ) -> None:
     """Its lease still looks good when its write is refused: the refusal or the clock ends the work (F8)."""
     async with running(Node(dead_primary(), machine=journal, token=journal.grant())) as node:
-        await begun(journal, node, StepKind.DRAIN)
+        await begun(journal, node, StepKind.APPLY)
         changed = len(node.executor.commands)
         journal.grant()
         journal.refuse(refusal)
-        node.executor.go_on.set()  # DRAIN ends well; PROMOTE runs under the intent it has, and its end is refused.
+        node.executor.go_on.set()  # APPLY ends well; PROMOTE runs under the intent it has, and its end is refused.
         if refusal is not None:
             await eventually(lambda: len(node.executor.commands) > changed, within=5)
             await quiet(node)
@@ -119,7 +119,7 @@ async def test_deposed_recovery_stops_whichever_way_it_is_told(
         assert StepKind.REPOINT not in node.executor.commands
     (record,) = journal.kept.values()
     assert record.open
-    assert [step.kind for step in left(journal)] == [StepKind.DRAIN, StepKind.PROMOTE]
+    assert [step.kind for step in left(journal)] == [StepKind.APPLY, StepKind.PROMOTE]
 
 
 STOPPED_BY = [

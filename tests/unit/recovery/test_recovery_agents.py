@@ -9,13 +9,15 @@ import pytest
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.agents import Gate, LogOffer, gate_of
-from services.recovery.core.commands import Command, FenceCommand, RescueCommand, RescueResult, StepResult
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.health.agents import agent_problems, agents_summary
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.fence import FenceCommand
+from services.recovery.core.steps.rescue import RescueCommand, RescueResult
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance

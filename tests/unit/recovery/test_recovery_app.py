@@ -18,7 +18,7 @@ from services.recovery.core.model.errors import (
 )
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader
 from services.recovery.core.model.plan import CandidateVerdict
-from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.policy import Mode
@@ -73,7 +73,7 @@ async def test_observing_node_changes_nothing_whoever_asks() -> None:
         node.find()
         await quiet(node)
         with pytest.raises(ObserveOnly):
-            await node.app.requests.start(P, REQUEST, Terms(), "me")
+            await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
         assert node.executor.commands == []
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.POLICY]
 
@@ -141,7 +141,7 @@ async def test_failed_recovery_is_not_repeated_by_itself_but_on_request() -> Non
         assert len(node.consensus.records) == 1
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.LAST_ATTEMPT_FAILED]
         fleet.stuck.clear()
-        started = await node.app.requests.start(P, REQUEST, Terms(), "me")
+        started = await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
         assert started.started_by == "me"
         await eventually(lambda: not node.consensus.records[REQUEST].open, within=5)
         assert node.consensus.records[REQUEST].recovery.state is RecoveryState.SUCCEEDED
@@ -151,7 +151,7 @@ async def test_lost_lease_stops_everything_and_leaves_the_record_open_for_the_ne
     async with running(Node(dead_primary())) as node:
         node.executor.hold_before = StepKind.PROMOTE
         node.find()
-        await eventually(lambda: StepKind.DRAIN in node.executor.commands, within=5)
+        await eventually(lambda: StepKind.APPLY in node.executor.commands, within=5)
         node.lease.lose()
         node.executor.go_on.set()
         await quiet(node)
@@ -225,30 +225,30 @@ async def test_request_is_refused_by_a_node_that_does_not_lead() -> None:
     node = Node(dead_primary())
     node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
     with pytest.raises(NotLeader) as refusal:
-        await node.app.requests.start(P, "", Terms(), "me")
+        await node.app.requests.start(P, "", RecoveryOptions(), "me")
     assert refusal.value.endpoint == "n2:14053"
     node.node_state.leadership = ConsensusLeader()
     with pytest.raises(NoLeader):
-        await node.app.requests.start(P, "", Terms(), "me")
+        await node.app.requests.start(P, "", RecoveryOptions(), "me")
 
 
 async def test_request_that_finds_nothing_to_act_upon_says_why() -> None:
     node = Node(dead_primary())
     with pytest.raises(NoActionableFinding, match=f"`primacy explain {P}`"):
-        await node.app.requests.start(P, "", Terms(), "me")
+        await node.app.requests.start(P, "", RecoveryOptions(), "me")
     unreachable = replace(FINDING, actionable=False, way_out="a replica that responds")
     node.node_state.change_findings((unreachable,), (), first=False)
     with pytest.raises(NoActionableFinding, match="to resolve it: a replica that responds"):
-        await node.app.requests.start(P, "", Terms(), "me")
+        await node.app.requests.start(P, "", RecoveryOptions(), "me")
 
 
 async def test_request_needs_an_actionable_finding_and_a_candidate() -> None:
     node = Node(FakeFleet(primary(), replica("a", promotion_rule=PromotionRule.MUST_NOT)))
     with pytest.raises(NoActionableFinding):
-        await node.app.requests.start(P, "", Terms(), "me")
+        await node.app.requests.start(P, "", RecoveryOptions(), "me")
     node.node_state.change_findings((FINDING,), (), first=False)
     with pytest.raises(NoPromotionCandidate) as refusal:
-        await node.app.requests.start(P, "", Terms(), "me")
+        await node.app.requests.start(P, "", RecoveryOptions(), "me")
     assert refusal.value.refusals == {"a:3306": "its promotion rule is must-not"}
 
 
@@ -256,11 +256,11 @@ async def test_repeated_request_returns_the_recovery_it_started_first() -> None:
     async with running(Node(dead_primary())) as node:
         node.node_state.change_findings((replace(FINDING, downtimed=True),), (), first=False)
         node.executor.hold_before = StepKind.PROMOTE
-        first = await node.app.requests.start(P, REQUEST, Terms(), "me")
+        first = await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
         with pytest.raises(RecoveryOpen):
-            await node.app.requests.start(P, "", Terms(), "somebody else")
+            await node.app.requests.start(P, "", RecoveryOptions(), "somebody else")
         node.echo()
-        again = await node.app.requests.start(P, REQUEST, Terms(), "me")
+        again = await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
         assert again.recovery_id == first.recovery_id == REQUEST
         node.executor.go_on.set()
         await node.closed()
@@ -306,7 +306,7 @@ async def test_lost_replica_of_a_former_primary_never_becomes_a_second_primary()
         assert node.executor.commands == []
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.NOT_ACTIONABLE]
         with pytest.raises(NoActionableFinding, match="former primary"):
-            await node.app.requests.start(P, "", Terms(), "me")
+            await node.app.requests.start(P, "", RecoveryOptions(), "me")
 
 
 async def test_observing_node_still_tells_who_the_primary_is() -> None:

@@ -58,14 +58,14 @@ async def test_recovery_that_breaks_again_and_again_is_closed_and_says_so() -> N
     node = Node(dead_primary())
     # It says that somebody was chosen, and not who.
     chosen = Step(1, StepKind.CHOOSE, state=StepState.DONE, start_time=NOW)
-    running_step = Step(2, StepKind.DRAIN, P, state=StepState.RUNNING, start_time=NOW)
+    running_step = Step(2, StepKind.APPLY, P, state=StepState.RUNNING, start_time=NOW)
     await node.consensus.register(replace(recovery(), recovery_id=RECOVERY_ID), (chosen, running_step), timedelta())
     record = node.consensus.records[RECOVERY_ID]
     for _ in range(2):
         with pytest.raises(AssertionError):
-            await node.app._recoveries.adopt(record)
+            await node.app._recoveries.resume(record)
         assert node.consensus.records[RECOVERY_ID].open
-    await node.app._recoveries.adopt(record)
+    await node.app._recoveries.resume(record)
     ended = node.consensus.records[RECOVERY_ID]
     assert not ended.open
     assert ended.recovery.state is RecoveryState.FAILED

@@ -136,7 +136,7 @@ def test_veto_of_everybody_is_told() -> None:
 def test_replica_that_is_never_promoted_feeds_the_successor() -> None:
     made = planned(primary(), replica("a", 110, promotion_rule=MUST_NOT), replica("b", 100), replica("c", 90))
     assert (made.successor, made.interim, made.lost_replicas) == (key("b"), key("a"), ())
-    assert hosts(made, StepKind.DRAIN) == ["a"]
+    assert hosts(made, StepKind.APPLY) == ["a"]
     assert hosts(made, StepKind.CATCH_UP) == ["b>a"]
     assert hosts(made, StepKind.REPOINT) == ["a", "c"]
     weighed = entry(made, "a")
@@ -189,7 +189,7 @@ def test_relay_log_that_a_fresh_clone_cannot_replace_is_never_deleted(
     facts: dict[str, Any], drained: list[str], lost: list[str]
 ) -> None:
     made = planned(primary(), replica("a", purged_gtid_set=gtids(100)), replica("b", executed=80, **facts))
-    assert (made.successor, hosts(made, StepKind.DRAIN), names(made.lost_replicas)) == (key("a"), drained, lost)
+    assert (made.successor, hosts(made, StepKind.APPLY), names(made.lost_replicas)) == (key("a"), drained, lost)
     assert hosts(made, StepKind.REPOINT) == drained[1:]
     assert not lost or "which are only in its relay log" in entry(made, "b").reason
 
@@ -197,13 +197,13 @@ def test_relay_log_that_a_fresh_clone_cannot_replace_is_never_deleted(
 def test_candidate_applies_its_relay_log_before_it_fetches_from_a_fresh_clone() -> None:
     clone = replica("a", 110, purged_gtid_set=gtids(100), promotion_rule=MUST_NOT)
     made = planned(primary(), clone, replica("b", executed=80, lag=SECOND))
-    assert (hosts(made, StepKind.DRAIN), hosts(made, StepKind.CATCH_UP)) == (["b", "a"], ["b>a"])
+    assert (hosts(made, StepKind.APPLY), hosts(made, StepKind.CATCH_UP)) == (["b", "a"], ["b>a"])
 
 
 def test_successor_that_received_everything_fetches_nothing() -> None:
     made = planned(primary(), replica("a"), replica("b", data_center="west", promotion_rule=PREFER))
     assert (made.successor, made.interim) == (key("b"), None)
-    assert hosts(made, StepKind.DRAIN) == ["b"]
+    assert hosts(made, StepKind.APPLY) == ["b"]
     assert hosts(made, StepKind.REPOINT) == ["a"]
 
 

@@ -11,8 +11,8 @@ import pytest
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery, SemiSyncSource
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.operations import SetSemiSync, dialect_of
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.steps.operations import SetSemiSync, dialect_of
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync

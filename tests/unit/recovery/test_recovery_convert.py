@@ -22,7 +22,7 @@ from services.recovery.core.model.plan import (
     LossState,
     PromotionCandidate,
 )
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.situation import Situation
@@ -69,8 +69,8 @@ def finished(fleet: FakeFleet) -> Recovery:
         while following is None:
             following = machine.ended(results.pop(0), fleet.snapshot(), NOW + timedelta(milliseconds=7))
         actions = following
-    terms = Terms(key("a"), True, False, timedelta(seconds=1), "kernel")
-    asked = replace(machine.recovery, terms=terms, write_block=timedelta(milliseconds=34), cancelled_by="ada")
+    options = RecoveryOptions(key("a"), True, False, timedelta(seconds=1), "kernel")
+    asked = replace(machine.recovery, options=options, write_block=timedelta(milliseconds=34), cancelled_by="ada")
     return replace(asked, fencing_token=41, node="node2")
 
 

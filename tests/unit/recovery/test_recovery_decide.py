@@ -13,7 +13,7 @@ from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.record import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
 from services.recovery.core.model.finding import BlockerKind, Finding, PublishedPrimary
 from services.recovery.core.model.member import Member, Pause, Role
-from services.recovery.core.model.recovery import PREEMPTED_BY, Record, Recovery
+from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Registry, Scope
@@ -235,7 +235,7 @@ def test_fence_of_a_blank_primary_does_not_wait_for_anti_flapping() -> None:
     failover = Recovery("f", RecoveryKind.DEAD_PRIMARY, CLUSTER, key("z"), state=RecoveryState.SUCCEEDED, successor=P)
     for blank, expected in ((BLANK, (Row.FAILED, FENCE, "p")), (replace(BLANK, read_only=True), None)):
         node = node_with(blank, A, record=record_of(UP, A))
-        node.node_state.change_records([Record(failover, False, 7, 1, close_time=utc_now())], first=True)
+        node.node_state.change_records([JournalRecord(failover, False, 7, 1, close_time=utc_now())], first=True)
         assert started(node.app.decisions.decide(CLUSTER)) == expected
 
 

@@ -14,7 +14,7 @@ from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -108,10 +108,10 @@ def test_partner_is_a_direct_replica() -> None:
         partnership(record(), [WRITER, A], replica("b", source=A.key))
 
 
-def closed(minutes_ago: float, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY, **facts: Any) -> Record:
+def closed(minutes_ago: float, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY, **facts: Any) -> JournalRecord:
     time, facts = NOW - timedelta(minutes=minutes_ago), {"loss": Loss(LossState.PROVEN_NONE), **facts}
     recovery = Recovery(f"r{minutes_ago}", kind, CLUSTER, P, state=RecoveryState.SUCCEEDED, **facts)
-    return Record(recovery, False, 1, 1, register_time=time, close_time=time)
+    return JournalRecord(recovery, False, 1, 1, register_time=time, close_time=time)
 
 
 UNKNOWN = Loss(LossState.UNKNOWN)
@@ -131,7 +131,7 @@ UNKNOWN = Loss(LossState.UNKNOWN)
         pytest.param([closed(61), closed(30), closed(5)], Role.REPLICA, 60, 2, id="two in an hour"),
     ],
 )
-def test_block_ends_early(records: list[Record], role: Role, healthy_s: int, lifted: int) -> None:
+def test_block_ends_early(records: list[JournalRecord], role: Role, healthy_s: int, lifted: int) -> None:
     since = NOW - timedelta(seconds=healthy_s)
     assert len(healed_promotions(record(a=role), records, since, timedelta(hours=1), NOW)) == lifted
 

@@ -13,16 +13,16 @@ import pytest
 from google.protobuf.message import Message
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
-from services.recovery.core.cluster.record import effects_of
 from services.recovery.core.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
 from services.recovery.core.health.readiness import startup_problem
 from services.recovery.core.model.member import EffectKind
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.fence import fence_step
+from services.recovery.core.steps.operations import SetSemiSync
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
@@ -301,7 +301,11 @@ def test_interrupted_fence_voids_the_proof_until_the_next_reading(
 ) -> None:
     server = primary(semi_sync=WAITS)
     fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
-    in_doubt = {server.key: NOW - minutes_ago * MINUTE} if EffectKind.WAIT_IN_DOUBT in effects_of(fence) else {}
+    in_doubt = (
+        {server.key: NOW - minutes_ago * MINUTE}
+        if EffectKind.WAIT_IN_DOUBT in command_class(fence).effects(fence)
+        else {}
+    )
     assert (
         bool(planned(server, live("a"), policy=replace(in_force("a"), waits_in_doubt=in_doubt)).successor) is is_proven
     )

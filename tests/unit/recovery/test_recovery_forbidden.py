@@ -9,7 +9,7 @@ import pytest
 from services.consensus.core.state.commands import Command
 from services.recovery.core.cluster.gates import forbidden_by
 from services.recovery.core.model.finding import BlockerKind
-from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState
 from tests.support.eventually import eventually
 from tests.support.machine_script import Script, origin
@@ -77,7 +77,7 @@ async def test_recovery_that_was_requested_is_not_forbidden() -> None:
     async with running(node):
         node.find()
         await eventually(lambda: bool(node.app.blocked("")), within=5)
-        await node.app.requests.start(P, REQUEST, Terms(), "ada")
+        await node.app.requests.start(P, REQUEST, RecoveryOptions(), "ada")
         assert (await node.closed()).started_by == "ada"
 
 

@@ -12,7 +12,7 @@ from services.recovery.core.cluster.gates import GATES, first_blocker, gate_stat
 from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.member import Member, Pause, Role
-from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
+from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
@@ -32,12 +32,12 @@ OBSERVE: Final = effective_policy({}, Policy(Mode.OBSERVE), CLUSTER)
 
 def record(
     state: RecoveryState, closed_ago: timedelta | None = timedelta(minutes=5), log_index: int = 1, **facts: Any
-) -> Record:
+) -> JournalRecord:
     recovery = Recovery(
         "r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, orchestrator_code="DeadMaster", state=state, successor=key("a")
     )
     closed = None if closed_ago is None else NOW - closed_ago
-    return Record(replace(recovery, **facts), closed is None, 7, log_index, close_time=closed)
+    return JournalRecord(replace(recovery, **facts), closed is None, 7, log_index, close_time=closed)
 
 
 def ask(finding: Finding = FINDING, **facts: Any) -> BlockerKind | None:
@@ -190,7 +190,7 @@ def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
     assert f"primacy policy set {CLUSTER} --mode act" in blocked.unblocks
 
 
-def noted(earlier: Record) -> Record:
+def noted(earlier: JournalRecord) -> JournalRecord:
     return replace(earlier, recovery=replace(earlier.recovery, acknowledgement=Acknowledgement("ada", "seen", NOW)))
 
 
@@ -218,7 +218,7 @@ def test_flapping_says_until_when() -> None:
     assert "primacy acknowledge r-1" in blocked.unblocks
 
 
-def begun(ago_minutes: float) -> Record:
+def begun(ago_minutes: float) -> JournalRecord:
     began = NOW - timedelta(minutes=ago_minutes)
     made = record(RecoveryState.SUCCEEDED, timedelta(0), cluster_id=f"c{ago_minutes}", start_time=began)
     return replace(made, register_time=began)
@@ -238,7 +238,7 @@ BRAKED = [
 
 @pytest.mark.parametrize(("records", "under_way", "until"), BRAKED)
 def test_fleet_pauses_after_too_many_recoveries_in_a_short_time(
-    records: tuple[Record, ...], under_way: int, until: Any
+    records: tuple[JournalRecord, ...], under_way: int, until: Any
 ) -> None:
     blocked = first_blocker(FINDING, seen(brake=BRAKE, paused_until=BRAKE.until(records, NOW, under_way)))
     told = None if blocked is None else (blocked.blocker, blocked.until_time)
@@ -301,7 +301,7 @@ NOT_FLAPPING = [
 
 
 @pytest.mark.parametrize("earlier", NOT_FLAPPING)
-def test_anti_flapping_counts_completed_promotions_only(earlier: Record) -> None:
+def test_anti_flapping_counts_completed_promotions_only(earlier: JournalRecord) -> None:
     assert ask(records=(earlier,)) is None
 
 

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
@@ -22,8 +21,10 @@ from services.recovery.core.safety.no_avoidable_loss import (
     why_wait_for_replicas,
 )
 from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import FenceResult
+from services.recovery.core.steps.sequences import NOT_YET_KNOWN
 from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState, Upstream
 from services.shared.topology.convert import key_to_proto

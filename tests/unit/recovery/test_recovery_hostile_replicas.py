@@ -14,18 +14,19 @@ from typing import Any, TypeVar
 
 import pytest
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import Command, PromoteResult
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.operations import EnableEvent, SetReadOnly
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.operations import EnableEvent, SetReadOnly
+from services.recovery.core.steps.promote import PromoteCommand, PromoteResult
+from services.recovery.core.steps.rebuild import CopyCommand, clone_operations
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor, MysqlSession
-from services.recovery.execute.promotion import promote
+from services.recovery.execute.promote import promote
 from services.recovery.execute.rebuild import clone
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.execute.steps import Work
+from services.recovery.execute.work import Work
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
@@ -188,8 +189,8 @@ def test_server_that_copies_another_one_gets_the_password_of_the_account_for_tha
         session = MysqlSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
         instance = session.read_server(replace(replica("a"), key=server.key))
-        command = Command(
-            Step(1, StepKind.COPY, server.key, sequences.clone(donor.key), source=donor.key), RECOVERY, instance
+        command = CopyCommand(
+            Step(1, StepKind.COPY, server.key, clone_operations(donor.key), source=donor.key), RECOVERY, instance
         )
         credentials = Credentials(cloning=ReplicationAccount("copier", "little"))
         assert clone(_work(command, session, credentials)).state is StepState.FAILED
@@ -215,7 +216,7 @@ def test_event_that_was_replaced_since_the_plan_does_not_run_as_its_former_defin
         session.open()
         planned = EnableEvent("shop", "clean", definer)
         step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), planned))
-        command = Command(step, RECOVERY, replace(replica("a"), key=server.key))
+        command = PromoteCommand(step, RECOVERY, replace(replica("a"), key=server.key))
         result = promote(_work(command, session, Credentials()))
         session.close()
     assert result.state is StepState.DONE, result
@@ -240,7 +241,7 @@ def test_applications_do_not_wait_for_the_events_of_one_of_them() -> None:
         session.open()
         planned = tuple(EnableEvent("shop", str(each), "ann@%") for each in range(100))
         step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), *planned))
-        command = Command(step, RECOVERY, replace(replica("a"), key=server.key))
+        command = PromoteCommand(step, RECOVERY, replace(replica("a"), key=server.key))
         began = time.monotonic()
         result = promote(_work(command, session, Credentials()))
         assert time.monotonic() - began < 1

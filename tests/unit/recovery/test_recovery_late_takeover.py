@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from services.recovery.core.engine.machine import RecoveryMachine
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -17,9 +17,9 @@ from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P,
 
 def begin(fleet: FakeFleet, kind: RecoveryKind, commands: int) -> Journal:
     """Let a leader begin a recovery, and die after so many commands."""
-    terms = Terms(successor=key("a")) if kind is RecoveryKind.SWITCHOVER else None
+    options = RecoveryOptions(successor=key("a")) if kind is RecoveryKind.SWITCHOVER else None
     recovery = Recovery("r-1", kind, CLUSTER, P, failed_server_uuid=uuid(1), start_time=NOW, fencing_token=7)
-    machine = RecoveryMachine(replace(recovery, terms=terms))
+    machine = RecoveryMachine(replace(recovery, options=options))
     journal = Journal(machine.recovery)
     with pytest.raises(Crash):
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.commands import FenceResult
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import StepState
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.fence import FenceResult
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance, PromotionRule

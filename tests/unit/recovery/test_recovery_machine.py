@@ -8,13 +8,14 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.commands import Command
-from services.recovery.core.engine.machine import HOLDS, RecoveryMachine
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import PromotionPosition, Recovery, Terms
+from services.recovery.core.model.recovery import PromotionPosition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.promote import PromoteCommand
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -61,7 +62,7 @@ def test_dead_primary_is_replaced_by_the_replica_that_received_most() -> None:
     assert kinds(finished) == ["freeze a", "freeze b", "freeze c", "choose a", "drain a", "promote a", "publish a",
                                "repoint b", "repoint c", "verify a"]  # fmt: skip
     assert kinds(finished, StepState.FAILED) == ["fence p"]
-    assert [timing.phase for timing in finished.phases] == ["plan", "drain", "promote", "publish", "repoint"]
+    assert [timing.phase for timing in finished.phases] == ["plan", "apply", "promote", "publish", "repoint"]
 
 
 def test_writes_to_the_journal_are_few() -> None:
@@ -136,8 +137,8 @@ def test_takeover_that_promotes_another_one_says_so() -> None:
     fleet = FakeFleet(primary(), replica("a", 110), replica("b", 90))
     fleet.dead.add(P)
     fleet.refuse_repoint.add(key("b"))
-    terms = Terms(successor=key("b"))
-    machine = RecoveryMachine(replace(recovery(RecoveryKind.FORCED_TAKEOVER), terms=terms))
+    options = RecoveryOptions(successor=key("b"))
+    machine = RecoveryMachine(replace(recovery(RecoveryKind.FORCED_TAKEOVER), options=options))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet)
     assert fleet.writable() == ["a"]
     assert machine.recovery.state is RecoveryState.OTHER_PROMOTED
@@ -149,7 +150,7 @@ def test_cancelled_failover_is_put_back_before_anybody_is_promoted() -> None:
     machine = RecoveryMachine(recovery())
 
     def cancel(command: Command) -> None:
-        if command.step.kind is StepKind.DRAIN:
+        if command.step.kind is StepKind.APPLY:
             machine.cancel("ada: a mistake")
 
     journal = Journal(machine.recovery)
@@ -174,7 +175,7 @@ def test_recovery_is_not_cancelled_once_its_promotion_began() -> None:
     assert machine.recovery.state is RecoveryState.SUCCEEDED
 
 
-@pytest.mark.parametrize("kind", [StepKind.DRAIN, StepKind.PROMOTE])
+@pytest.mark.parametrize("kind", [StepKind.APPLY, StepKind.PROMOTE])
 def test_choice_that_died_before_its_promotion_is_replaced(kind: StepKind) -> None:
     fleet = fleet_of_three()
     machine = RecoveryMachine(recovery(), policy=NO_WAIT)
@@ -419,7 +420,8 @@ def test_long_drain_renews_the_intent_of_the_promotion() -> None:
     answers = [machine.ended(result, fleet.snapshot(), NOW) for result in results]
     drain = answers[-1]
     assert drain is not None
-    late = NOW + HOLDS[StepKind.PROMOTE] * 0.6
+    assert PromoteCommand.hold is not None
+    late = NOW + PromoteCommand.hold * 0.6
     promote = machine.ended(fleet.execute(drain.commands[0]), fleet.snapshot(), late)
     assert promote is not None
     renewed = [step for step in promote.record if step.kind is StepKind.PROMOTE]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.commands import Command
 from services.recovery.core.hooks import HookCall, HookFacts, HookOutcome, HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.steps.publish import StoreCommand
 from services.recovery.integrations.reporter import SideEffectMetrics, make_gauges
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.metrics import Metrics
@@ -36,7 +36,7 @@ async def test_calls_of_hooks_and_stores_are_counted_by_outcome() -> None:
     companion = FakeCompanion()
     companion.failing[STORE] = 1
     execute = calls.of_stores(companion.execute)
-    command = Command(Step(1, StepKind.STORE, subject=STORE), RECOVERY)
+    command = StoreCommand(Step(1, StepKind.STORE, subject=STORE), RECOVERY)
     until = boottime_ns() + 10**10
     states = [(await execute(replace(command), FakeLease(7).guard().for_step(until))).state for _ in range(2)]
     assert states == [StepState.FAILED, StepState.DONE]

@@ -9,7 +9,7 @@ from primacy.consensus.v1 import consensus_pb2
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import Finding, PublishedPrimary
-from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import leadership_from_proto
 from services.shared.registry.items import Registry
@@ -19,8 +19,8 @@ from tests.support.recovery.node import Node
 from tests.support.recovery.topologies import CLUSTER, P, key, primary, replica, snapshot, uuid
 
 
-def record(log_index: int, *, is_open: bool = True, cluster_id: str = CLUSTER) -> Record:
-    return Record(Recovery("r-1", RecoveryKind.DEAD_PRIMARY, cluster_id, P, "shop"), is_open, 7, log_index)
+def record(log_index: int, *, is_open: bool = True, cluster_id: str = CLUSTER) -> JournalRecord:
+    return JournalRecord(Recovery("r-1", RecoveryKind.DEAD_PRIMARY, cluster_id, P, "shop"), is_open, 7, log_index)
 
 
 def test_node_is_ready_when_every_part_was_heard() -> None:

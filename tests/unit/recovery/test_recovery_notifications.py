@@ -14,7 +14,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import PhaseTiming, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import SetReadOnly
+from services.recovery.core.steps.operations import SetReadOnly
 from services.recovery.core.trace import trace_headers, trace_ids, trace_of
 from services.recovery.integrations.notifications.messages import (
     Notification,

@@ -12,8 +12,8 @@ import pytest
 from services.recovery.core.engine import dry_run
 from services.recovery.core.model.plan import CandidateVerdict, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.fence import fence_step
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync
@@ -221,7 +221,7 @@ def test_steps_have_exact_statements_in_order() -> None:
         (4, StepKind.CHOOSE, "a", ()),
         (
             5,
-            StepKind.DRAIN,
+            StepKind.APPLY,
             "a",
             ("START REPLICA SQL_THREAD",),
         ),
@@ -254,7 +254,7 @@ def test_steps_have_exact_statements_in_order() -> None:
 
 def test_delay_is_taken_off_without_losing_the_relay_log() -> None:
     planned = plan(replica("a", sql_delay=timedelta(seconds=5)))
-    drain = next(step for step in planned.steps if step.kind is StepKind.DRAIN)
+    drain = next(step for step in planned.steps if step.kind is StepKind.APPLY)
     assert drain.statements == (
         "STOP REPLICA SQL_THREAD",
         "START REPLICA IO_THREAD",

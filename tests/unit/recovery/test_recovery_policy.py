@@ -14,7 +14,7 @@ from primacy.recovery.v1 import policy_pb2
 from services.recovery.api.recovery_server import RecoveryServicer
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.finding import BlockerKind
-from services.recovery.core.model.recovery import Acknowledgement, Recovery, Terms
+from services.recovery.core.model.recovery import Acknowledgement, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, StepKind
 from services.recovery.messages.convert import blocked_to_proto
 from services.shared.registry.items import FLEET, Scope
@@ -45,7 +45,7 @@ async def test_no_server_is_changed_where_policy_does_not_say_act(mode: Mode, sc
         node.find()
         await quiet(node)
         with pytest.raises(ObserveOnly) as refused:
-            await node.app.requests.start(P, REQUEST, Terms(), "bob")
+            await node.app.requests.start(P, REQUEST, RecoveryOptions(), "bob")
         assert "ada (careful)" in str(refused.value)
         assert node.executor.commands == []
         assert node.consensus.records == {}
@@ -101,7 +101,7 @@ OFF: Final = setting_item("recoveries", "off", ADA)
 
 @pytest.mark.parametrize("item", [policy(Mode.OBSERVE), OFF], ids=["observe", "off switch"])
 async def test_running_recovery_sends_nothing_more_once_it_may_not(item: Message) -> None:
-    node, ended = await registered_during(StepKind.DRAIN, item)
+    node, ended = await registered_during(StepKind.APPLY, item)
     assert StepKind.PROMOTE not in node.executor.commands
     assert ended.state is RecoveryState.FAILED
     promote = ended.last_step(StepKind.PROMOTE)
@@ -125,7 +125,7 @@ async def test_request_goes_on_although_automatic_recoveries_are_off() -> None:
         node.find()
         await quiet(node)
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.RECOVERIES_DISABLED]
-        await node.app.requests.start(P, REQUEST, Terms(), "bob")
+        await node.app.requests.start(P, REQUEST, RecoveryOptions(), "bob")
         assert (await node.closed()).state is RecoveryState.SUCCEEDED
 
 

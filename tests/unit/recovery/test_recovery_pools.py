@@ -11,9 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.commands import Command, FenceCommand
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.steps.fence import FenceCommand
+from services.recovery.core.steps.rebuild import CopyCommand
 from services.recovery.execute.mysql.adapter import MysqlExecutor, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.slots import IdleSessions
@@ -29,7 +30,7 @@ async def test_copies_that_take_hours_keep_no_other_server_waiting() -> None:
     executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("u", "p"), server_threads=1))
     slot = executor._slot(P)
     slot.lock.acquire()  # As if the copy were being made.
-    command = Command(Step(1, StepKind.COPY, P, source=InstanceKey("a", 3306)), RECOVERY, primary())
+    command = CopyCommand(Step(1, StepKind.COPY, P, source=InstanceKey("a", 3306)), RECOVERY, primary())
     copy = asyncio.create_task(executor.execute(command, FakeLease(7).guard()))
     try:
         await asyncio.sleep(0)

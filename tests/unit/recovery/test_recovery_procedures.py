@@ -11,16 +11,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.recovery.core.commands import Command
 from services.recovery.core.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
-from services.recovery.core.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import applied_all, drained
-from services.recovery.core.procedures.planning import decide
+from services.recovery.core.positions import applied_all, as_applied
+from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.channel import ThreadState
@@ -97,7 +97,7 @@ def test_plan_and_run_have_the_same_statements_in_the_same_order(
     policy = PlanningPolicy(loss_rule=rule)
 
     plan = planned(*servers, kind=kind, policy=policy, any_target=True)
-    recovery = run(fleet_of(*servers), recovery_of(kind, terms=Terms(choose_successor=True)), policy)
+    recovery = run(fleet_of(*servers), recovery_of(kind, options=RecoveryOptions(choose_successor=True)), policy)
 
     assert recovery.state.promoted is (plan.successor is not None), recovery.error
     if plan.successor is not None:
@@ -185,7 +185,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
         assert fleet.servers == undisturbed.servers, crash_at
 
 
-@pytest.mark.parametrize("moment", [StepKind.FREEZE, StepKind.DRAIN, StepKind.PROMOTE])
+@pytest.mark.parametrize("moment", [StepKind.FREEZE, StepKind.APPLY, StepKind.PROMOTE])
 @pytest.mark.parametrize("received", [100, 90])
 def test_replica_that_is_promoted_by_hand_during_a_failover_stays_the_only_writer(
     moment: StepKind, received: int
@@ -267,7 +267,7 @@ def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
 
 def test_replica_whose_promotion_was_refused_feeds_and_follows_the_next_candidate() -> None:
     topology = snapshot(primary(), replica("a", 110), replica("b", 100))
-    plan = decide(Situation(topology, P, NOW, excluded={key("a"): "a privilege is missing"}))
+    plan = plan_recovery(Situation(topology, P, NOW, excluded={key("a"): "a privilege is missing"}))
     assert (plan.successor, plan.interim, plan.lost_replicas, plan.loss.gtid_set) == (key("b"), key("a"), (), "")
 
 
@@ -278,7 +278,7 @@ def with_local_writes(received: int, applied: int) -> Instance:
 
 def test_local_writes_on_mariadb_do_not_hide_a_relay_log() -> None:
     assert applied_all(with_local_writes(103, 100), P) is False
-    assert applied_all(drained(with_local_writes(103, 100)), P)
+    assert applied_all(as_applied(with_local_writes(103, 100)), P)
 
 
 def test_local_writes_on_mariadb_are_neither_progress_nor_loss() -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.core.commands import ApplierCommand, Command
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.step import StepKind
+from services.recovery.core.steps.applier import ApplierCommand
+from services.recovery.core.steps.command import Command
 from services.recovery.execute.waiting import ProgressDeadline
 from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.topologies import NOW
@@ -57,7 +58,7 @@ def test_successor_of_a_dead_primary_is_waited_for_as_long_as_it_gets_on() -> No
 
     machine, fleet = RecoveryMachine(recovery()), fleet_of_three()
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet, before=note)
-    assert found[StepKind.DRAIN]
+    assert found[StepKind.APPLY]
     machine, fleet = RecoveryMachine(switchover()), healthy_fleet()
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet, before=note)
     assert not found[StepKind.CATCH_UP]

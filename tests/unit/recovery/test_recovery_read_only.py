@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.core import sequences
-from services.recovery.core.operations import dialect_of
-from services.recovery.core.procedures.steps import block_step, fence_step, unstarted_step
+from services.recovery.core.steps.block import block_step
+from services.recovery.core.steps.fence import fence_step
+from services.recovery.core.steps.operations import dialect_of
+from services.recovery.core.steps.read_only import refuse_writes
+from services.recovery.core.steps.repoint import unstarted_step
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, primary, replica
 
@@ -24,7 +26,7 @@ from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, 
     ],
 )
 def test_server_is_made_read_only_no_less_than_it_is(instance: Instance, sent: str) -> None:
-    assert sequences.refuse_writes(instance).sql(dialect_of(instance)) == (sent,)
+    assert refuse_writes(instance).sql(dialect_of(instance)) == (sent,)
     assert fence_step(instance).statements[0].removesuffix("; END").endswith(sent)
 
 

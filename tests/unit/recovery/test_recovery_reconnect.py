@@ -12,7 +12,7 @@ from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
-from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.recovery.core.situation import Situation
 from services.shared.registry.items import Registry
@@ -94,15 +94,15 @@ def test_mariadb_replica_with_a_backlog_reconnects_only_while_its_applier_runs()
     assert "delete its relay log" in made.candidates[0].reason
 
 
-def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tuple[str, ...] = ("a",)) -> Record:
+def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tuple[str, ...] = ("a",)) -> JournalRecord:
     steps = tuple(Step(place, StepKind.RECONNECT, key(name)) for place, name in enumerate(replicas, start=1))
     recovery = Recovery(
         f"r-{number}", RECONNECT, CLUSTER, failed, state=RecoveryState.SUCCEEDED, steps=steps, successor=None
     )
-    return Record(recovery, False, 7, number, close_time=NOW - ago)
+    return JournalRecord(recovery, False, 7, number, close_time=NOW - ago)
 
 
-def ask(finding: Finding, *records: Record, registry: Registry | None = None) -> BlockerKind | None:
+def ask(finding: Finding, *records: JournalRecord, registry: Registry | None = None) -> BlockerKind | None:
     policy = effective_policy({}, Policy(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
     seen = GateContext(leads, True, policy, records, NOW, registry=registry or Registry())

@@ -9,14 +9,14 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.commands import Command
 from services.recovery.core.model.step import StepKind, StepState, step_on
-from services.recovery.core.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
-from services.recovery.core.procedures.steps import promote_step
+from services.recovery.core.steps.fence import FenceCommand
+from services.recovery.core.steps.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
+from services.recovery.core.steps.promote import PromoteCommand, promote_step
 from services.recovery.execute.fence import release_commits
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.execute.steps import Work
+from services.recovery.execute.work import Work
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import ServerTimeout
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
@@ -59,7 +59,7 @@ async def test_promotion_fails_in_a_known_state(answers: Callable[[str], Answer]
     with mysql_stand_in(answers) as server:
         chosen, failed = replace(replica("a"), key=server.key, version="8.4.2"), primary()
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", "")))
-        command = Command(promote_step(chosen, failed), RECOVERY, chosen)
+        command = PromoteCommand(promote_step(chosen, failed), RECOVERY, chosen)
         result = await executor.execute(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
         executor.stop()
     assert result.state is StepState.FAILED, result.error
@@ -85,7 +85,7 @@ async def test_server_that_hangs_is_unpromoted_only_before_writes_are_enabled(
         connection = ConnectionSettings("user", "", connect_timeout=short, read_timeout=short)
         executor = MysqlExecutor(ExecutorSettings(connection, StepLimits(statement=short, semi_sync=short)))
         step = step_on(chosen, StepKind.PROMOTE, (SetSemiSync(source=True), SetReadOnly(False)))
-        result = await executor.execute(Command(step, RECOVERY, chosen), FakeLease(7).guard())
+        result = await executor.execute(PromoteCommand(step, RECOVERY, chosen), FakeLease(7).guard())
         executor.stop()
         test_ended.set()
     assert result.state is (StepState.FAILED if unpromoted else StepState.UNKNOWN), result.error
@@ -103,7 +103,7 @@ def test_fence_restores_the_wait_if_its_release_is_not_answered() -> None:
     adapter = MysqlAdapter(settings)
     with mysql_stand_in(answer) as server, adapter.session(server.key, 7) as session:
         fenced = primary(key=server.key)
-        command = Command(step_on(fenced, StepKind.FENCE), RECOVERY, fenced)
+        command = FenceCommand(step_on(fenced, StepKind.FENCE), RECOVERY, fenced)
         with pytest.raises(ServerTimeout):
             release_commits(Work(command, session, FakeLease(7).guard(), settings, adapter), lambda: False)
         test_ended.set()

@@ -13,7 +13,7 @@ from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.procedures.planning import decide
+from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.situation import Situation
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
@@ -56,7 +56,7 @@ def test_example_e1_the_preferred_one_takes_over_from_the_most_advanced() -> Non
     assert (made.successor, made.interim) == (key("c"), key("a"))
     assert made.lost_replicas == ()
     assert hosts(made, StepKind.CATCH_UP) == ["c>a"]
-    assert hosts(made, StepKind.DRAIN) == ["a"]
+    assert hosts(made, StepKind.APPLY) == ["a"]
     assert hosts(made, StepKind.REPOINT) == ["a", "b"]
 
 
@@ -208,9 +208,9 @@ def test_replica_that_cannot_follow_the_successor_follows_the_one_that_fed_it() 
 def test_who_died_or_did_not_catch_up_is_not_tried_again() -> None:
     servers = (primary(), replica("a"), replica("b", 90, promotion_rule=PREFER))
     assert planned(*servers).successor == key("b")
-    assert decide(Situation(snapshot(*servers), P, NOW, passed_over=frozenset({key("b")}))).successor == key("a")
-    assert decide(Situation(snapshot(*servers), P, NOW, excluded={key("b"): "it died"})).successor == key("a")
-    assert decide(
+    assert plan_recovery(Situation(snapshot(*servers), P, NOW, passed_over=frozenset({key("b")}))).successor == key("a")
+    assert plan_recovery(Situation(snapshot(*servers), P, NOW, excluded={key("b"): "it died"})).successor == key("a")
+    assert plan_recovery(
         Situation(snapshot(*servers), P, NOW, stuck={key("b"): "it did not apply what it received"})
     ).successor == key("a")
 

@@ -25,7 +25,7 @@ from services.gateway.console import rows
 from services.gateway.orchestrator import values
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import ConnectUpstream, SetFilters, StartReplica, sql_of
+from services.recovery.core.steps.operations import ConnectUpstream, SetFilters, StartReplica, sql_of
 from services.recovery.messages import convert
 from services.shared.mysql.change_source import ChannelConfig, change_source
 from services.shared.mysql.dialect import Dialect, literal

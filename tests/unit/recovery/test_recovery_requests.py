@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, RecoveryUnknown, TooLateToCancel
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import Precondition, Recovery, Terms
+from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NotLeader
 from services.shared.topology.channel import ThreadState
@@ -22,7 +22,7 @@ from tests.support.recovery.node import Node, dead_primary, running
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica
 
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
-TO_A = Terms(key("a"), reason="new kernel")
+TO_A = RecoveryOptions(key("a"), reason="new kernel")
 
 
 def healthy() -> FakeFleet:
@@ -30,8 +30,8 @@ def healthy() -> FakeFleet:
     return FakeFleet(primary(reading=READ), replica("a", **facts), replica("b", **facts))
 
 
-async def switch_over(node: Node, terms: Terms = TO_A, request_id: str = "") -> Recovery:
-    started, _ = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, terms, request_id, "ada")
+async def switch_over(node: Node, options: RecoveryOptions = TO_A, request_id: str = "") -> Recovery:
+    started, _ = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, options, request_id, "ada")
     return started
 
 
@@ -40,7 +40,7 @@ async def test_switchover_is_asked_for_by_the_alias_of_a_cluster() -> None:
         started = await switch_over(node, request_id=REQUEST)
         assert (started.recovery_id, started.started_by, started.state) == (REQUEST, "ada", RecoveryState.RUNNING)
         closed = await node.closed()
-        assert (closed.state, closed.successor, closed.terms) == (RecoveryState.SUCCEEDED, key("a"), TO_A)
+        assert (closed.state, closed.successor, closed.options) == (RecoveryState.SUCCEEDED, key("a"), TO_A)
         assert node.consensus.primaries[CLUSTER].endpoint == key("a")
         node.echo()
         again, plan = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, TO_A, REQUEST, "ada")
@@ -51,7 +51,7 @@ async def test_switchover_is_asked_for_by_the_alias_of_a_cluster() -> None:
 async def test_request_that_cannot_be_met_is_refused_before_anything_begins() -> None:
     async with running(Node(healthy())) as node:
         with pytest.raises(PlanRefused) as refused:
-            await switch_over(node, Terms())
+            await switch_over(node, RecoveryOptions())
         assert refused.value.refusal is PlanRefusal.SUCCESSOR_NOT_INDICATED
         assert refused.value.facts()["refusal"] == "SUCCESSOR_NOT_INDICATED"
         with pytest.raises(ClusterUnknown):
@@ -66,12 +66,12 @@ async def test_request_that_cannot_be_met_is_refused_before_anything_begins() ->
 
 
 async def test_request_promotes_only_the_target_that_the_caller_saw() -> None:
-    terms, kind = Terms(choose_successor=True), RecoveryKind.SWITCHOVER
+    options, kind = RecoveryOptions(choose_successor=True), RecoveryKind.SWITCHOVER
     async with running(Node(healthy())) as node:
         with pytest.raises(PlanRefused, match="the plan has changed"):
-            await node.app.requests.start_on("shop", kind, terms, "", "ada", Precondition(None, key("forgotten")))
+            await node.app.requests.start_on("shop", kind, options, "", "ada", Precondition(None, key("forgotten")))
         assert node.executor.commands == []
-        await node.app.requests.start_on("shop", kind, terms, "", "ada", Precondition(None, key("b")))
+        await node.app.requests.start_on("shop", kind, options, "", "ada", Precondition(None, key("b")))
         assert (await node.closed()).successor == key("b")
 
 
@@ -80,8 +80,10 @@ async def test_forced_takeover_is_refused_when_another_one_would_be_promoted() -
     fleet.servers[key("b")] = replica("b", 90, log_bin=False)
     async with running(Node(fleet)) as node:
         with pytest.raises(PlanRefused, match="a:3306 is promoted instead"):
-            await node.app.requests.start_on("shop", RecoveryKind.FORCED_TAKEOVER, Terms(key("b")), "", "ada")
-        started, _ = await node.app.requests.start_on("shop", RecoveryKind.FORCED_FAILOVER, Terms(), "", "ada")
+            await node.app.requests.start_on("shop", RecoveryKind.FORCED_TAKEOVER, RecoveryOptions(key("b")), "", "ada")
+        started, _ = await node.app.requests.start_on(
+            "shop", RecoveryKind.FORCED_FAILOVER, RecoveryOptions(), "", "ada"
+        )
         assert (await node.closed()).recovery_id == started.recovery_id
         assert node.fleet.writable() == ["a"]
 
@@ -127,11 +129,11 @@ async def test_cancelling_says_when_the_lease_is_lost_before() -> None:
 
 async def test_timeout_that_was_asked_for_outlives_the_leader() -> None:
     async with running(Node(healthy())) as node:
-        terms = replace(TO_A, catch_up_timeout=timedelta(seconds=77))
+        options = replace(TO_A, catch_up_timeout=timedelta(seconds=77))
         node.executor.hold_before = StepKind.BLOCK
-        started = await switch_over(node, terms)
+        started = await switch_over(node, options)
         await eventually(lambda: StepKind.DEMOTE in node.executor.commands, within=5)
         node.lease.lose()
         await eventually(lambda: bool(node.executor.released), within=5)
     record = node.consensus.records[started.recovery_id]
-    assert record.recovery.terms == terms
+    assert record.recovery.options == options

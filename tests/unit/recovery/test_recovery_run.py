@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.engine.lease import outlasting_ns
-from services.recovery.core.engine.machine import HOLDS
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.steps.fence import FenceCommand
+from services.recovery.core.steps.freeze import FreezeCommand
 from services.shared.runtime.clock import boottime_ns
 from tests.support.eventually import eventually
 from tests.support.recovery.node import Node, dead_primary, quiet, running
@@ -34,7 +35,7 @@ async def test_lost_lease_ends_a_step_that_hangs_and_tells_what_was_under_way() 
     async with running(Node(dead_primary())) as node:
         node.executor.hold_before = StepKind.PROMOTE
         node.find()
-        await eventually(lambda: StepKind.DRAIN in node.executor.commands, within=5)
+        await eventually(lambda: StepKind.APPLY in node.executor.commands, within=5)
         promote = next(step for step in steps_of(node) if step.kind is StepKind.PROMOTE)
         assert promote.instance is not None
         await eventually(lambda: promote.number in node.executor.held_until_ns, within=5)
@@ -53,7 +54,7 @@ async def test_lapsed_lease_stops_the_work_even_when_it_is_valid_again() -> None
     async with running(Node(dead_primary())) as node:
         node.executor.hold_before = StepKind.PROMOTE
         node.find()
-        await eventually(lambda: StepKind.DRAIN in node.executor.commands, within=5)
+        await eventually(lambda: StepKind.APPLY in node.executor.commands, within=5)
         node.lease.state = replace(node.lease.pinned, lease_seq=2)
         (stop,) = await eventually(lambda: node.stops, within=1)
         assert "expired" in stop.why
@@ -62,17 +63,17 @@ async def test_lapsed_lease_stops_the_work_even_when_it_is_valid_again() -> None
 
 async def test_handover_lets_the_running_step_end_and_begins_no_other() -> None:
     async with running(Node(dead_primary())) as node:
-        node.executor.hold_before = StepKind.DRAIN
+        node.executor.hold_before = StepKind.APPLY
         node.find()
         await eventually(lambda: StepKind.FREEZE in node.executor.commands, within=5)
-        await eventually(lambda: len(node.executor.held_until_ns) > 3, within=5)  # DRAIN has begun.
+        await eventually(lambda: len(node.executor.held_until_ns) > 3, within=5)  # APPLY has begun.
         node.lease.drain()
         node.app.consider()
         await quiet(node)
         assert node.lease.state is not None, "a lease is not given back while a step runs"
         node.executor.go_on.set()
         await eventually(lambda: node.lease.state is None, within=5)
-        assert StepKind.DRAIN in node.executor.commands
+        assert StepKind.APPLY in node.executor.commands
         assert StepKind.PROMOTE not in node.executor.commands
         assert newest(node, StepKind.PROMOTE) is StepState.SKIPPED
         assert node.stops == []
@@ -108,7 +109,7 @@ async def test_adopted_step_waits_for_the_former_executor_where_it_may_still_be_
     async with running(successor):
         successor.echo()
         await successor.closed()
-    longest = max(outlasting_ns(hold) for hold in (HOLDS[StepKind.FENCE], HOLDS[StepKind.FREEZE]))
+    longest = max(outlasting_ns(hold) for hold in (FenceCommand.hold, FreezeCommand.hold) if hold)
     (record,) = successor.consensus.records.values()
     for step in record.recovery.steps:
         until = successor.executor.held_until_ns.get(step.number)

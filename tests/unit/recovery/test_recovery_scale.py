@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from services.recovery.core.model.recovery import Record
+from services.recovery.core.model.recovery import JournalRecord
 from services.shared.registry.items import Scope
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
@@ -54,7 +54,7 @@ async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
     for record in healthy.published():
         node.publish(record)
 
-    def put_dead_in_downtime(record: Record) -> None:
+    def put_dead_in_downtime(record: JournalRecord) -> None:
         members = node.node_state.snapshot.members(record.recovery.cluster_id)
         gone = [each.key for each in members if each.channels and not each.reading.last_check_valid]
         node.apply_registry(*(downtime_item(Scope(instance=each), NOW, NOW + timedelta(days=36500)) for each in gone))

@@ -7,14 +7,13 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.plan import Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.positions import from_other_sources
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.procedures.repoint import repoint_step
+from services.recovery.core.steps.repoint import RepointCommand, repoint_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
@@ -145,7 +144,7 @@ async def test_repoint_leaves_the_applier_of_another_source_alone() -> None:
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), StepLimits(connect_wait=timedelta())))
         known = await executor.read(known)
         recovery = replace(RECOVERY, successor=key("a"))
-        command = ApplierCommand(repoint_step(known, P, key("a"), key("a")), recovery, known)
+        command = RepointCommand(repoint_step(known, P, key("a"), key("a")), recovery, known)
         await executor.execute(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
         executor.stop()
     assert [each for each in server.statements if each.startswith("KILL")] == ["KILL 11"]

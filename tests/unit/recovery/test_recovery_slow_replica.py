@@ -9,9 +9,9 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.commands import Command, FreezeCommand
 from services.recovery.core.model.step import StepState
-from services.recovery.core.procedures.steps import freeze_steps, promote_step
+from services.recovery.core.steps.freeze import FreezeCommand, freeze_steps
+from services.recovery.core.steps.promote import PromoteCommand, promote_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
@@ -66,7 +66,7 @@ async def test_replica_that_does_not_stop_receiving_is_left_out(delay_s: float, 
         assert (result.state is StepState.DONE, result.reading) == (False, None)
         assert problem in result.error
         if delay_s:
-            promote = Command(promote_step(slow, primary()), RECOVERY, slow)
+            promote = PromoteCommand(promote_step(slow, primary()), RECOVERY, slow)
             result = await executor.execute(promote, guard)
             assert (result.state, result.dead) == (StepState.FAILED, True), "another one can be chosen"
         executor.stop()

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.commands import FenceResult
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.step import StepState
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.single_writer import Waiver, possible_writers
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.fence import FenceResult
 from services.shared.registry.policy import LossRule
 from services.shared.topology.server import CommitWait, WaitCause
 from tests.support.recovery.topologies import NOW, P, key, primary, replica, snapshot

@@ -9,15 +9,16 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.commands import ApplierCommand, Command
 from services.recovery.core.engine import dry_run
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import TooLateToCancel
-from services.recovery.core.model.recovery import PromotionPosition, Recovery, Terms
+from services.recovery.core.model.recovery import PromotionPosition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.switchover import drain_length
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.applier import ApplierCommand
+from services.recovery.core.steps.command import Command
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
@@ -42,7 +43,7 @@ from tests.support.recovery.topologies import (
     uuid,
 )
 
-TO_A: Final = Terms(successor=key("a"))
+TO_A: Final = RecoveryOptions(successor=key("a"))
 UNFILTERED: Final = ChannelSettings(filters=ReplicationFilters())
 
 
@@ -54,19 +55,21 @@ def fleet_of_three(**facts: Any) -> FakeFleet:
     return FakeFleet(primary(**{"reading": READ, **facts}), healthy("a", settings=UNFILTERED), healthy("b"))
 
 
-def recovery(terms: Terms = TO_A) -> Recovery:
+def recovery(options: RecoveryOptions = TO_A) -> Recovery:
     kind = RecoveryKind.SWITCHOVER
-    return Recovery("r-1", kind, CLUSTER, P, failed_server_uuid=uuid(1), start_time=NOW, fencing_token=7, terms=terms)
+    return Recovery(
+        "r-1", kind, CLUSTER, P, failed_server_uuid=uuid(1), start_time=NOW, fencing_token=7, options=options
+    )
 
 
 def run(
     fleet: FakeFleet,
-    terms: Terms = TO_A,
+    options: RecoveryOptions = TO_A,
     journal: Journal | None = None,
     commands: int = 1000,
     before: Callable[[RecoveryMachine, Command], None] = lambda *_: None,
 ) -> Recovery:
-    machine = RecoveryMachine(recovery(terms))
+    machine = RecoveryMachine(recovery(options))
     journal = journal or Journal(machine.recovery)
     actions = machine.start(fleet.snapshot(), NOW)
     drive(machine, actions, journal, fleet, commands, before=lambda command: before(machine, command))
@@ -430,10 +433,10 @@ def fleet_without_gtid(**of_b: Any) -> FakeFleet:
 @pytest.mark.parametrize(("writes", "commands"), [pytest.param(1000, 1000, id="undisturbed"), *BOUNDARIES])
 @pytest.mark.parametrize("starts", [True, False])
 def test_without_gtid_everybody_goes_on_where_the_new_primary_stood(starts: bool, writes: int, commands: int) -> None:
-    fleet, terms = fleet_without_gtid(), replace(TO_A, start_replication=starts)
-    journal = Journal(recovery(terms), left=writes)
+    fleet, options = fleet_without_gtid(), replace(TO_A, start_replication=starts)
+    journal = Journal(recovery(options), left=writes)
     try:
-        run(fleet, terms, journal, commands)
+        run(fleet, options, journal, commands)
     except Crash:
         journal.left = 1000
         # What the next leader reads is what the journal keeps.
@@ -501,7 +504,7 @@ def pair(**partner: Any) -> FakeFleet:
 
 def test_co_primaries_exchange_their_roles_and_keep_their_channels() -> None:
     fleet = pair()
-    assert run(fleet, Terms()).state is RecoveryState.SUCCEEDED
+    assert run(fleet, RecoveryOptions()).state is RecoveryState.SUCCEEDED
     servers = {name: fleet.servers[key(name)] for name in "pab"}
     assert {name: (server.read_only, server.sources) for name, server in servers.items()} == {
         "p": (True, (key("a"),)),
@@ -511,7 +514,7 @@ def test_co_primaries_exchange_their_roles_and_keep_their_channels() -> None:
 
 
 def test_co_primary_is_replaced_only_by_its_passive_partner() -> None:
-    assert "has the co-primary a:3306" in run(pair(), Terms(successor=key("b"))).error
+    assert "has the co-primary a:3306" in run(pair(), RecoveryOptions(successor=key("b"))).error
     assert "may take writes too" in run(pair(read_only=False, super_read_only=False)).error
 
 

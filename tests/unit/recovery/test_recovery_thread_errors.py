@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.execute.steps import thread_errors
+from services.recovery.execute.channels import thread_errors
 from tests.support.recovery.topologies import replica
 
 

@@ -10,7 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.operations import (
+from services.recovery.core.steps.apply import apply_step
+from services.recovery.core.steps.catch_up import catch_up_step
+from services.recovery.core.steps.fence import fence_step
+from services.recovery.core.steps.freeze import freeze_steps
+from services.recovery.core.steps.operations import (
     ChangeSource,
     Operation,
     ResetReplica,
@@ -22,7 +26,7 @@ from services.recovery.core.operations import (
     Threads,
     apply_all,
 )
-from services.recovery.core.procedures.steps import catch_up_step, drain_step, fence_step, freeze_steps, restore_steps
+from services.recovery.core.steps.restore import restore_steps
 from services.recovery.messages.convert import step_from_proto, step_to_proto
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -48,17 +52,17 @@ def test_frozen_replica_goes_on_as_before(frozen: Instance, undo: tuple[str, ...
 
 
 def test_drained_replica_gets_its_delay_and_its_rest_back() -> None:
-    assert drain_step(replica("a")).undo_statements == ()
-    assert drain_step(replica("a", sql_state=OFF)).undo_statements == ("STOP REPLICA SQL_THREAD",)
+    assert apply_step(replica("a")).undo_statements == ()
+    assert apply_step(replica("a", sql_state=OFF)).undo_statements == ("STOP REPLICA SQL_THREAD",)
     delayed = replica("a", sql_delay=timedelta(hours=1))
-    assert drain_step(delayed).undo_statements == (
+    assert apply_step(delayed).undo_statements == (
         "STOP REPLICA SQL_THREAD",
         "START REPLICA IO_THREAD",
         "CHANGE REPLICATION SOURCE TO SOURCE_DELAY = 3600 FOR CHANNEL ''",
         "START REPLICA SQL_THREAD",
     )
     assert (
-        drain_step(replica("a", sql_delay=timedelta(hours=1), sql_state=OFF)).undo_statements[-1].startswith("CHANGE")
+        apply_step(replica("a", sql_delay=timedelta(hours=1), sql_state=OFF)).undo_statements[-1].startswith("CHANGE")
     )
 
 

@@ -60,7 +60,7 @@ def test_hooks_and_targets_follow_the_file_unless_it_has_a_mistake(tmp_path: Pat
 
     write("old")
     inputs = Inputs.read(read_settings(RecoverySettings, environ), environ)
-    for mistake in ("polcy = 1", 'drain_timeout = "soon"', "not TOML"):
+    for mistake in ("polcy = 1", 'apply_timeout = "soon"', "not TOML"):
         write("new", mistake)
         assert current() == ("json://old", PostEvent("https://chat/old", {}))
     write("new")

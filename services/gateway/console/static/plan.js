@@ -18,7 +18,7 @@ const STEP_WORDS = {
   freeze: 'Stop receiving, so that positions stand still',
   choose: 'Read the positions again and choose',
   catch_up: 'Fetch what another replica has more',
-  drain: 'Apply everything that was received',
+  apply: 'Apply everything that was received',
   promote: 'Promote',
   publish: 'Publish the new primary',
   repoint: 'Replicate from the new primary',

@@ -114,7 +114,7 @@ const PHASES = {
   register: 'register',
   prepare: 'prepare',
   plan: 'plan',
-  drain: 'apply',
+  apply: 'apply',
   catch_up: 'catch up',
   block: 'block writes',
   promote: 'promote',
@@ -133,7 +133,7 @@ export function recoveryView(id) {
   if (!recovery) return h('p', { class: 'empty' }, error ? error.message : 'Loading …');
   const shown = row ?? { kind: recovery.kind.replace('RECOVERY_KIND_', '').toLowerCase(), failed: recovery.instance, successor: recovery.successor, state: recovery.state.replace('STATE_', '').toLowerCase() };
   const [state, word] = stateOf(shown);
-  const reason = recovery.terms?.reason || recovery.change?.reason;
+  const reason = recovery.options?.reason || recovery.change?.reason;
   return [
     h(
       'div',

@@ -22,9 +22,8 @@ from services.recovery.core.candidates.eligibility import (
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import backlog, missing, received_position, union, union_all, without
+from services.recovery.core.positions import backlog, missing, read_from, received_position, union, union_all, without
 from services.recovery.core.replicate_from import binlog_format_rank, configured_delay, has_filters
-from services.recovery.core.situation import read_from
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey

@@ -34,6 +34,7 @@ from services.recovery.core.positions import (
     lag_of,
     missing,
     purged,
+    read_from,
     received,
     received_position,
     unapplied,
@@ -42,7 +43,7 @@ from services.recovery.core.positions import (
     without,
 )
 from services.recovery.core.replicate_from import configured_delay, filters_of, has_filters, why_not_replicate_from
-from services.recovery.core.situation import Situation, read_from
+from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule

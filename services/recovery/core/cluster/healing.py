@@ -13,7 +13,7 @@ from typing import Final
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery
+from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
 
@@ -25,7 +25,7 @@ HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster 
 
 def healed_promotions(
     cluster: PublishedPrimary,
-    records: Sequence[Record],
+    records: Sequence[JournalRecord],
     healthy_since: datetime | None,
     block_period: timedelta,
     now: datetime,

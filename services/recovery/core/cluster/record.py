@@ -14,12 +14,11 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, EffectKind, Member, Role
+from services.recovery.core.model.member import REPLACED, Member, Role
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.operations import SetSemiSync
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.loss import may_have_ended_wait
+from services.recovery.core.steps.catalogue import command_class
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -72,39 +71,9 @@ def notes_of_steps(before: PublishedPrimary | None, run: Run, steps: Iterable[St
     for step in steps if before is not None else ():
         member = _member(before, run.server(step.instance)) if step.instance is not None else None
         if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
-            role = _role_after_step(member.role, step, run.recovery)
+            role = command_class(step).role_after(step, member.role, run.recovery)
             notes += [replace(member, role=role)] if role is not None else []
     return notes
-
-
-def _role_after_step(before: Role, step: Step, recovery: Recovery) -> Role | None:
-    """Return the role that a step gives its server: a promotion claims it, and a copy may delete its data."""
-    match step.kind, step.state:
-        case StepKind.PROMOTE, StepState.RUNNING:
-            return Role.CLAIMED
-        case StepKind.PROMOTE, StepState.FAILED | StepState.SKIPPED if step.instance not in recovery.maybe_promoted:
-            return Role.LEFT
-        case StepKind.DETACH, StepState.RUNNING if recovery.kind.attaches and before is Role.REPLICA:
-            copy = recovery.begun_copy
-            return Role.LEFT if copy is None or step.number < copy.number else None
-        case StepKind.COMPARE, StepState.DONE:
-            return Role.LEFT
-        case (StepKind.COPY, StepState.RUNNING | StepState.DONE) | (StepKind.COMPARE, _):
-            return Role.COPYING
-        case StepKind.COPY, StepState.SKIPPED if recovery.begun_copy is None:
-            return before if before in REPLACED else Role.LEFT
-    return None
-
-
-def effects_of(step: Step) -> Iterator[EffectKind]:
-    """Yield what the record must show of a step's server; its intent lists a server before it acknowledges."""
-    is_first_write = step.state is StepState.RUNNING or (step.state is StepState.DONE and step.hold is None)
-    if is_first_write and any(switch.replica for switch in step.operations_of(SetSemiSync)):
-        yield EffectKind.ACKNOWLEDGES
-    if is_first_write and step.kind in (StepKind.PROMOTE, StepKind.ATTACH):
-        yield EffectKind.REASSIGNED
-    if may_have_ended_wait(step):
-        yield EffectKind.WAIT_IN_DOUBT
 
 
 def notes_of_publication(
@@ -208,7 +177,7 @@ def _roles_after_promotion(record: PublishedPrimary, run: Run) -> Iterator[Membe
     recovery = run.recovery
     repointed = {step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance}
     repointed = {key for key in repointed if run.is_done(StepKind.REPOINT, key)}
-    if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
+    if recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication:
         repointed.add(recovery.failed)
     for server in map(run.server, sorted(repointed - set(recovery.lost_replicas))):
         member = _member(record, server)

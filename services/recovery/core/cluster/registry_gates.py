@@ -22,7 +22,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.member import Member, Pause
-from services.recovery.core.model.recovery import AUTOMATIC, Record
+from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.step import RecoveryState
 from services.shared.registry.items import Registry, Scope, author, end_of
 from services.shared.registry.policy import FIELDS, Mode, Policy, option_name, value_text
@@ -48,7 +48,7 @@ class Brake:
     def __str__(self) -> str:
         return f"{self.count} recoveries within {value_text(self.period)}"
 
-    def until(self, records: Iterable[Record], now: datetime, begun: int = 0) -> datetime | None:
+    def until(self, records: Iterable[JournalRecord], now: datetime, begun: int = 0) -> datetime | None:
         """Return until when automatic recoveries are paused; None if they are not.
 
         Args:
@@ -64,7 +64,7 @@ class Brake:
         return times[over] + self.period if over < len(times) else now + self.period
 
 
-def _counted(records: Iterable[Record]) -> Iterator[datetime]:
+def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
     """Yield the start times of recoveries that count; of failed attempts in one cluster, only the newest does.
 
     A hostile server can name another dead primary each time, and would otherwise pause the recoveries of all clusters.
@@ -129,7 +129,7 @@ class GateContext:
     leadership: ConsensusLeader
     lease_live: bool
     policy: Policy
-    records: Sequence[Record]
+    records: Sequence[JournalRecord]
     now: datetime
     superseded: str = ""
     forbidden: RecoveryForbidden | None = None
@@ -141,7 +141,7 @@ class GateContext:
     member: Member | None = None
     pause: Pause | None = None
 
-    def open_record(self, cluster_id: str) -> Record | None:
+    def open_record(self, cluster_id: str) -> JournalRecord | None:
         return next(
             (record for record in self.records if record.open and record.recovery.cluster_id == cluster_id), None
         )

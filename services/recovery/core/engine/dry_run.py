@@ -1,6 +1,7 @@
 """The dry run: drives the procedure of a recovery, guards included, against a model of the servers. Pure.
 
-In the model, every step on a server that responds succeeds, and has the effect that its operations declare.
+In the model, every step on a server that responds succeeds, and has the effect that its operations declare: see
+`Command.assume`.
 """
 
 from __future__ import annotations
@@ -11,29 +12,16 @@ from dataclasses import replace
 from functools import reduce
 from uuid import UUID
 
-from services.recovery.core.agents import LogOffer
-from services.recovery.core.commands import (
-    ApplierCommand,
-    ApplierResult,
-    BlockResult,
-    Command,
-    FenceCommand,
-    FenceResult,
-    PreflightResult,
-    PromoteResult,
-    RescueResult,
-    StepResult,
-)
-from services.recovery.core.engine.machine import NO_SIDE_EFFECTS, RecoveryMachine, SideEffects
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, PromotionPosition, Recovery, Terms
-from services.recovery.core.model.step import RecoveryKind, StepKind, StepState, numbered
-from services.recovery.core.positions import by_position, drained, executed, missing, received, union, without
-from services.recovery.core.procedures.planning import decide
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
+from services.recovery.core.model.step import RecoveryKind, StepState, numbered
+from services.recovery.core.positions import executed, missing, received, union, without
+from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation, instance_of, unreadable
-from services.shared.mysql.change_source import LATER
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -69,15 +57,17 @@ def plan(
     while commands:
         command = commands.popleft()
         machine.observe([model.server(server.key) for server in machine.to_read(command.step)], snapshot, now)
-        result = machine.objection(command.step) or model.execute(command)
-        if until_writable and isinstance(result, PromoteResult) and machine.run.plan is not None:
+        result = machine.objection(command.step) or command.assume(model)
+        if until_writable and command.promotes and result.done and machine.run.plan is not None:
             return machine.run.plan
         actions = machine.ended(result, snapshot, now)
         commands.extend(actions.commands if actions else ())
 
     run, recovery = machine.run, machine.recovery
     if not recovery.state.promoted:
-        candidates = recovery.candidates or (decide(situation).candidates if situation.kind.concerns_replicas else ())
+        candidates = recovery.candidates or (
+            plan_recovery(situation).candidates if situation.kind.concerns_replicas else ()
+        )
         reason = str(run.abort or recovery.error)
         return refused(situation, candidates, (run.abort and run.abort.refusal) or PlanRefusal.VETO, reason)
     steps = numbered(
@@ -104,14 +94,14 @@ def _recovery(situation: Situation) -> Recovery:
         start_time=situation.now,
         successor=situation.target if is_former else None,
         extra=situation.extra,
-        terms=Terms(
+        options=RecoveryOptions(
             situation.target, situation.any_target, situation.start_replication, primary_donor=situation.primary_donor
         ),
     )
 
 
 class _Model:
-    """The servers as values."""
+    """The `DryRun`: the servers as values."""
 
     def __init__(self, situation: Situation, *, hangs: bool) -> None:
         self._hangs = hangs
@@ -124,55 +114,16 @@ class _Model:
     def server(self, key: InstanceKey) -> Instance:
         return self.changed.get(key) or instance_of(self._situation.snapshot, key)
 
-    def execute(self, command: Command) -> StepResult:
-        step, number, done = command.step, command.step.number, StepState.DONE
-        if step.instance is None or step.kind is StepKind.PUBLISH:
-            return StepResult(number, done)
-        server = self.server(step.instance)
-        is_down = server.stalled or not server.reading.last_check_valid
-        if isinstance(command, FenceCommand) and command.by_agent and is_down:
-            return StepResult(number, done, "its agent confirms that its process has ended, or kills it", gone=True)
-        if isinstance(command, FenceCommand) and self._situation.policy.fence_required and is_down:
-            return StepResult(
-                number, done, "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
-            )
-        if not server.reading.last_check_valid:
-            gone = self.crashes and not self._hangs and server.key == self._situation.failed
-            return StepResult(number, StepState.FAILED, error=server.reading.error, dead=True, gone=gone)
+    def update(self, server: Instance) -> Instance:
+        self.changed[server.key] = server
+        return server
 
-        if step.kind is StepKind.FENCE and server.stalled:
-            return FenceResult(number, StepState.FAILED, error="it cannot commit", locked_out=True)
+    def has_crashed(self, key: InstanceKey) -> bool:
+        return self.crashes and not self._hangs and key == self._situation.failed
 
-        _ = step.statements  # Raises ValueError for a malformed setting, as the execution would.
-        server = self.changed[server.key] = step.apply(server)
-        match step.kind:
-            case StepKind.FENCE:
-                return FenceResult(number, done, reading=server)
-            case StepKind.PREFLIGHT:
-                return PreflightResult(number, done, reading=server, has_account=True)
-            case StepKind.RESCUE:
-                self.changed[server.key] = drained(server, fetched=self._situation.primary.executed_gtid_set)
-                reading = self.changed[server.key]
-                return RescueResult(number, done, reading=reading, offer=LogOffer("…"), logged=executed(reading))
-            case StepKind.FREEZE | StepKind.VERIFY | StepKind.MAKE_READ_ONLY | StepKind.CONFIGURE | StepKind.END_RESCUE:
-                return StepResult(number, done, reading=server)
-            case StepKind.BLOCK:
-                return BlockResult(number, done, gtid_set=server.executed_gtid_set)
-            case StepKind.DRAIN | StepKind.CATCH_UP:
-                assert isinstance(command, ApplierCommand)
-                self.changed[server.key] = drained(server, fetched=command.target)
-                position = PromotionPosition(LATER, LATER) if by_position(server, command.source) else None
-                return ApplierResult(number, done, gtid_set=command.target, promotion_position=position)
-            case StepKind.COPY:
-                primary = self.server(command.successor)
-                self.changed[server.key] = replace(
-                    server, executed_gtid_set=primary.executed_gtid_set, mariadb_gtid_state=primary.mariadb_gtid_state
-                )
-                return StepResult(number, done, f"all its data is replaced with a copy of {step.source}")
-            case StepKind.PROMOTE:
-                return PromoteResult(number, done, reading=server)
-            case _:
-                return StepResult(number, done, step.outcome)
+    @property
+    def fence_required(self) -> bool:
+        return self._situation.policy.fence_required
 
 
 def _at_one_moment(situation: Situation, *, crashes: bool) -> Iterator[Instance]:

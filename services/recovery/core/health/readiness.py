@@ -15,7 +15,6 @@ from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.registry_gates import Closed
 from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.engine.machine import SideEffects
 from services.recovery.core.health.group import not_ready
 from services.recovery.core.health.verdict import condition_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -24,6 +23,7 @@ from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
+from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance

@@ -181,6 +181,6 @@ class Plan:
     warning: str = ""
 
     @property
-    def drained(self) -> InstanceKey | None:
+    def first_to_apply(self) -> InstanceKey | None:
         """The replica that applies its relay log first: the catch-up source, unless that is lost and only a donor."""
         return self.successor if self.interim in (None, *self.lost_replicas) else self.interim

@@ -93,7 +93,7 @@ UNCONDITIONAL: Final = Precondition()
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class RecoveryOptions:
     """The options of a requested recovery. Fields as in `recovery.proto`."""
 
     successor: InstanceKey | None = None
@@ -160,7 +160,7 @@ class Recovery:
     interim: InstanceKey | None = None
     extra: ExtraTransactions | None = None
     semi_sync_source: SemiSyncSource | None = None
-    terms: Terms | None = None
+    options: RecoveryOptions | None = None
     write_block: timedelta | None = None
     stall: timedelta | None = None
     cancelled_by: str = ""
@@ -205,7 +205,7 @@ class Recovery:
 
     @property
     def requested_successor(self) -> InstanceKey | None:
-        return self.terms.successor if self.terms is not None else None
+        return self.options.successor if self.options is not None else None
 
     @property
     def maybe_promoted(self) -> frozenset[InstanceKey]:
@@ -227,6 +227,20 @@ class Recovery:
             if step.kind is kind and (instance is None or step.instance == instance):
                 return step
         return None
+
+    def is_done(self, kind: StepKind, instance: InstanceKey | None = None) -> bool:
+        """Return whether the newest step of a kind (on an instance, if given) has succeeded."""
+        step = self.last_step(kind, instance)
+        return step is not None and step.state is StepState.DONE
+
+    @property
+    def is_published(self) -> bool:
+        return self.is_done(StepKind.PUBLISH)
+
+    @property
+    def may_have_reassigned(self) -> bool:
+        """Whether a server was or may have been promoted, or was attached: neither can be rolled back."""
+        return bool(self.maybe_promoted) or self.is_done(StepKind.PROMOTE) or self.is_done(StepKind.ATTACH)
 
     @property
     def begun_copy(self) -> Step | None:
@@ -251,7 +265,7 @@ class Recovery:
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class JournalRecord:
     """The record of a recovery in the journal.
 
     Attributes:

@@ -6,9 +6,9 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
-from services.recovery.core.operations import (
+from services.recovery.core.steps.operations import (
     DEFAULT_DIALECT,
     Operation,
     Operations,
@@ -25,7 +25,7 @@ OperationT = TypeVar("OperationT", bound=Operation)
 
 
 class StepKind(enum.Enum):
-    """The kind of a step, in their usual order."""
+    """The name under which a step is stored, in the usual order. Each has a class in `core/steps/`."""
 
     PREFLIGHT = "preflight"
     FENCE = "fence"
@@ -42,7 +42,7 @@ class StepKind(enum.Enum):
     CONFIGURE = "configure"
     UPSTREAM = "upstream"
     CATCH_UP = "catch_up"
-    DRAIN = "drain"
+    APPLY = "apply"
     PROMOTE = "promote"
     MAKE_READ_ONLY = "make_read_only"
     MAKE_WRITABLE = "make_writable"
@@ -63,10 +63,6 @@ class StepKind(enum.Enum):
     CHANGE = "change"
     UNDO = "undo"
     RECONNECT = "reconnect"
-
-
-OF_DATA: Final = (StepKind.INVENTORY, StepKind.EXPORT, StepKind.COPY, StepKind.COMPARE)
-"""The steps of a rebuild whose duration grows with the data."""
 
 
 class StepState(enum.Enum):
@@ -140,6 +136,11 @@ class Step:
     def apply(self, instance: Instance) -> Instance:
         """Return a server as it is after this step."""
         return apply_all(self.operations, instance)
+
+    @property
+    def is_first_entry(self) -> bool:
+        """Whether the journal gets it in this state first: as an intent, or as done if it needed none."""
+        return self.state is StepState.RUNNING or (self.state is StepState.DONE and self.hold is None)
 
     @property
     def end_time(self) -> datetime | None:

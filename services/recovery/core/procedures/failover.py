@@ -1,6 +1,6 @@
 """The failover: replaces a primary that has failed, or that an operator has declared failed. Pure.
 
-    fence + freeze -> rescue -> choose -> drain -> catch up -> promote -> publish -> re-point -> verify
+    fence + freeze -> rescue -> choose -> apply -> catch up -> promote -> publish -> re-point -> verify
 
 The guards (`docs/concepts/safety.md`) are checked with new readings right before the promotion. The procedure only
 removes what they would object to. Whenever a candidate fails or a guard objects, it starts again from the top with what
@@ -21,7 +21,6 @@ from services.recovery.core.agents import why_cannot_fetch
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import Veto, loss_veto, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_in_relay_log, outcome
-from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -30,9 +29,16 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.recovery.core.operations import EndRescue
-from services.recovery.core.positions import Held, applied_all, by_position, has_own_transactions, missing, received
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.positions import (
+    Held,
+    applied_all,
+    by_position,
+    has_own_transactions,
+    missing,
+    read_from,
+    received,
+)
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
     promotion_step,
@@ -43,25 +49,17 @@ from services.recovery.core.procedures.promotion import (
 )
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.steps import (
-    catch_up_step,
-    drain_step,
-    end_rescue_step,
-    fence_step,
-    freeze_steps,
-    lock_out_step,
-    rescue_step,
-)
 from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
-from services.recovery.core.situation import (
-    Situation,
-    dead_between,
-    descendants_below,
-    instance_of,
-    is_absent,
-    read_from,
-)
+from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of, is_absent
+from services.recovery.core.steps.applier import ApplierResult
+from services.recovery.core.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.steps.catch_up import CatchUpCommand, catch_up_step
+from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.fence import FenceCommand, fence_step, lock_out_step
+from services.recovery.core.steps.freeze import freeze_steps
+from services.recovery.core.steps.operations import EndRescue
+from services.recovery.core.steps.rescue import RescueCommand, end_rescue_step, rescue_step
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -150,16 +148,16 @@ def _fence_and_freeze(run: Run, setbacks: Setbacks) -> Procedure[None]:
     if primary.stalled:
         run.observe(primary)  # Once its clients are gone, discovery may no longer see that it cannot commit.
     frozen = {step.instance for step in run.recovery.steps if step.kind is StepKind.FREEZE and not is_first_round}
-    steps = [*freeze_steps([replica for replica in situation.members if replica.key not in frozen], primary.key)]
-    kills = False
+    replicas = [replica for replica in situation.members if replica.key not in frozen]
+    steps: list[Step | Command] = [*freeze_steps(replicas, primary.key)]
     if is_first_round or (
         primary.reading.last_check_valid and (situation.is_fenced_from_outside or not situation.is_fenced)
     ):
         hold = FENCERS_HOLD if run.policy.fence_required or run.has_agent else None
-        steps.insert(0, replace(fence_step(primary), hold=hold))
         # A primary that hangs may continue, which is better than no primary.
         kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, setbacks).successor)
-    yield Together(steps, kills=kills, can_do_without=lambda: _can_promote(run, setbacks))
+        steps.insert(0, FenceCommand(replace(fence_step(primary), hold=hold), kills=kills))
+    yield Together(steps, can_do_without=lambda: _can_promote(run, setbacks))
 
 
 def _can_promote(run: Run, setbacks: Setbacks) -> bool:
@@ -175,20 +173,24 @@ def _plan_ignoring_loss(run: Run, setbacks: Setbacks) -> Plan:
 def _rescue(run: Run, setbacks: Setbacks) -> Procedure[None]:
     """Let the most advanced candidate fetch what only the files of the ended primary have. A failure blocks nothing."""
     failed = run.recovery.failed
-    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, setbacks)).drained:
-        replica = run.server(plan.drained)
+    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, setbacks)).first_to_apply:
+        replica = run.server(plan.first_to_apply)
         source = read_from(replica, failed)
         has = received(replica, source)
         if replica.key in setbacks.rescued or has is None or why_cannot_fetch(replica, source):
             return
         setbacks.rescued.add(replica.key)
         if not applied_all(replica, source):
-            drained = yield from execute(drain_step(replica), target=str(has), longest=_time_left(run, plan.candidates))
-            if not drained.done:
-                _note_undrained(run, setbacks, replica.key, drained)
+            longest = _time_left(run, plan.candidates)
+            applied = yield from execute(ApplyCommand(apply_step(replica), target=str(has), longest=longest))
+            if not applied.done:
+                _note_unapplied(run, setbacks, replica.key, applied)
                 continue
-        # Its end at a timeout helps applications only if the failover may then go on with a loss.
-        yield from execute(rescue_step(run.server(replica.key), failed), lasting=not _can_promote(run, setbacks))
+        # If policy allows no promotion without these transactions, the rescue continues while it makes progress.
+        step, lasting = rescue_step(run.server(replica.key), failed), not _can_promote(run, setbacks)
+        yield from execute(
+            RescueCommand(step, primary=run.old_primary, timeout=run.policy.rescue_timeout, lasting=lasting)
+        )
         yield from _end_rescues(run, setbacks)
         if run.server(replica.key).reading.last_check_valid:
             return
@@ -214,16 +216,17 @@ def _end_rescues(run: Run, setbacks: Setbacks) -> Procedure[None]:
 def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
     """Let the most advanced candidate receive what only the fenced primary has."""
     situation, plan = _situation(run, setbacks), _plan_ignoring_loss(run, setbacks)
-    if plan.drained is None:
+    if plan.first_to_apply is None:
         return
-    replica = run.server(plan.drained)
+    replica = run.server(plan.first_to_apply)
     wanted, has = situation.fenced, received(replica, situation.failed)
     if wanted is None or has is None or type(has) is not type(wanted) or not missing(wanted, has):
         return
-    if situation.failed in replica.sources and (yield from execute(drain_step(replica), target=str(has))).done:
-        yield from execute(
-            replace(catch_up_step(replica, situation.failed, situation.failed), undo=()), target=str(wanted)
-        )
+    if situation.failed not in replica.sources:
+        return
+    if (yield from execute(ApplyCommand(apply_step(replica), target=str(has)))).done:
+        fetch = replace(catch_up_step(replica, situation.failed, situation.failed), undo=())
+        yield from execute(CatchUpCommand(fetch, target=str(wanted)))
         yield Together(freeze_steps([replica], situation.failed))
 
 
@@ -254,26 +257,26 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
         lost_donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
         first = run.server(interim) if interim and not lost_donor else successor
         if first is not successor and only_in_relay_log(successor, source, first):
-            drained = yield from execute(drain_step(successor), longest=_time_left(run, run.recovery.candidates))
-            if not drained.done:
-                _note_undrained(run, setbacks, successor.key, drained)
+            longest = _time_left(run, run.recovery.candidates)
+            applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
+            if not applied.done:
+                _note_unapplied(run, setbacks, successor.key, applied)
                 return None
         fetch = catch_up_step(successor, source, interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
-        drained = yield from execute(
-            drain_step(first),
+        applied = yield from execute(
+            ApplyCommand(apply_step(first), longest=_time_left(run, run.recovery.candidates)),
             then=[fetch] if fetch else [promote] if is_quick else [],
-            longest=_time_left(run, run.recovery.candidates),
         )
-        if not drained.done:
-            _note_undrained(run, setbacks, first.key, drained)
+        if not applied.done:
+            _note_unapplied(run, setbacks, first.key, applied)
             return None
-        if isinstance(drained, ApplierResult) and drained.promotion_position is not None:
+        if isinstance(applied, ApplierResult) and applied.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
-            run.update(promotion_position=drained.promotion_position)
+            run.update(promotion_position=applied.promotion_position)
         target = lost_donor.executed_gtid_set if lost_donor else ""
-        if fetch is not None and not (yield from execute(fetch, target=target)).done:
+        if fetch is not None and not (yield from execute(CatchUpCommand(fetch, target=target))).done:
             setbacks.passed_over.add(successor.key)
             return None
 
@@ -291,9 +294,9 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     return None
 
 
-def _note_undrained(run: Run, setbacks: Setbacks, replica: InstanceKey, drained: StepResult) -> None:
+def _note_unapplied(run: Run, setbacks: Setbacks, replica: InstanceKey, applied: StepResult) -> None:
     failures = setbacks.stuck if run.server(replica).reading.last_check_valid else setbacks.excluded
-    failures[replica] = f"it did not apply its relay log: {drained.error}"
+    failures[replica] = f"it did not apply its relay log: {applied.error}"
 
 
 def _unfrozen(run: Run) -> list[InstanceKey]:
@@ -307,7 +310,7 @@ def _time_left(run: Run, candidates: Sequence[PromotionCandidate]) -> timedelta 
     has_alternative = any(candidate.verdict is CandidateVerdict.ELIGIBLE for candidate in candidates)
     if not has_alternative or run.policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
         return None
-    return max((run.recovery.start_time or run.now) + DEADLINE - run.now, run.drain_timeout)
+    return max((run.recovery.start_time or run.now) + DEADLINE - run.now, run.apply_timeout)
 
 
 def _situation(run: Run, setbacks: Setbacks) -> Situation:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
-from services.recovery.core.commands import FenceResult, GuardResult, StepResult
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
-from services.recovery.core.operations import SetReadOnly, dialect_of
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.safety.loss import actual_loss
+from services.recovery.core.steps.catalogue import as_command
+from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.fence import FenceResult, fence_step
+from services.recovery.core.steps.operations import SetReadOnly, dialect_of
+from services.recovery.core.steps.verify import verify_step
 
 
 def fence_former_primary(run: Run) -> Procedure[None]:
@@ -41,16 +42,17 @@ def fence(run: Run) -> Procedure[FenceResult]:
 
 def fence_and_compare(run: Run) -> Procedure[None]:
     fenced = yield from fence(run)
-    verified = yield from execute(Step(0, StepKind.VERIFY, run.recovery.successor))
+    verified = yield from execute(verify_step(run.recovery.successor))
     fenced = replace(fenced, reading=fenced.reading and run.situation().as_writer(fenced.reading))
     loss, extra = actual_loss(run.recovery, fenced, verified.reading)
     run.update(loss=loss, extra=extra)
 
 
-def require(step: Step, **details: Any) -> Procedure[StepResult]:
+def require(step: Step | Command) -> Procedure[StepResult]:
     """Run a step like `execute`, and raise `Abort` unless it succeeds."""
-    result = yield from execute(step, **details)
+    command = as_command(step)
+    result = yield from execute(command)
     if not result.done:
         refusal = result.refusal if isinstance(result, GuardResult) else None
-        raise Abort(f"{step.kind.value} at {step.instance}: {result.error}", refusal)
+        raise Abort(f"{command.kind.value} at {command.step.instance}: {result.error}", refusal)
     return result

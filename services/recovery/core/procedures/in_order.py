@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.commands import GuardResult
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
 from services.recovery.core.procedures.promotion import as_replica
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
+from services.recovery.core.steps.command import GuardResult
+from services.recovery.core.steps.verify import VerifyCommand, verify_step
 
 
 def in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:
@@ -20,10 +21,11 @@ def in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:
     primary = run.recovery.successor
     changed = (step.instance for step in (*run.recovery.steps, *steps) if step.kind is StepKind.ATTACH)
     followers = sorted({key for key in changed if key is not None and key != primary})
-    for place, step in enumerate((*steps, Step(0, StepKind.VERIFY, primary))):
-        result = yield from execute(
-            as_replica(run, step) if step.kind is StepKind.ATTACH else step, followers=followers
-        )
+    for place, step in enumerate((*steps, verify_step(primary))):
+        if step.kind is StepKind.VERIFY:
+            result = yield from execute(VerifyCommand(step, followers=run.servers(followers)))
+        else:
+            result = yield from execute(as_replica(run, step) if step.kind is StepKind.ATTACH else step)
         if not result.done:
             failed = run.recovery.last_step(step.kind, step.instance)
             assert failed is not None

@@ -16,36 +16,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import timedelta
-from typing import Final
 
 from services.recovery.core.durability import acknowledges, before_writes
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.operations import (
-    ChangeSource,
-    Operations,
-    ReleaseCommits,
-    SetSemiSync,
-    StartReplica,
-    StopReplica,
-    Threads,
-    WaitForLogin,
-    WaitForReplication,
-    WaitForSource,
-    WaitForTransactions,
-    dialect_of,
-    undo_of,
-)
 from services.recovery.core.positions import channel_from
 from services.recovery.core.procedures.promotion import direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.steps import channel_name, waits_for
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.steps.configure import waits_for
+from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_step, visit_step
+from services.recovery.core.steps.operations import (
+    ReleaseCommits,
+    dialect_of,
+)
 from services.shared.topology.instance import Instance
-
-_TIMEOUT: Final = timedelta(seconds=5)
-"""For each wait of a login; three of them leave its statements enough of the step's hold."""
 
 
 def try_logins(run: Run) -> Procedure[None]:
@@ -58,9 +43,11 @@ def try_logins(run: Run) -> Procedure[None]:
     for step, result in zip(steps, results, strict=True):
         if result.state not in (StepState.DONE, StepState.SKIPPED):
             way_out = ", or use `--no-start`" if step.instance == run.recovery.failed else ""
-            way_out = ", or put it in downtime" if _stays(run, step) else way_out
+            way_out = ", or put it in downtime" if is_move(step, run.successor.key) else way_out
             problem = f"{step.instance} could not replicate from {run.successor.key}: {result.error}"
-            effect = "commits have waited for a moment" if _is_visit(run, step) else "nothing was blocked"
+            effect = (
+                "commits have waited for a moment" if is_visit(step, run.recovery.failed) else "nothing was blocked"
+            )
             raise Abort(f"{effect}: {problem}; correct this{way_out}")
     yield from release_commits(run)
     logins = [
@@ -73,22 +60,14 @@ def try_logins(run: Run) -> Procedure[None]:
 
 def release_commits(run: Run) -> Procedure[None]:
     """End the commits that waited during a visit. The replica has them from the target, and acknowledges none."""
-    primary, visits = run.old_primary, [step for step in run.recovery.steps if _is_visit(run, step)]
+    primary, visits = run.old_primary, [step for step in run.recovery.steps if is_visit(step, run.recovery.failed)]
     if visits and primary.writable and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
         yield from execute(step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose="release waiting commits"))
 
 
-def _is_visit(run: Run, step: Step) -> bool:
-    return step.kind is StepKind.LOG_IN and step.instance != run.recovery.failed and not _stays(run, step)
-
-
 def has_moved(run: Run, login: Step) -> bool:
     """Return whether a login has left its replica below the new primary."""
-    return login.state is StepState.DONE and _stays(run, login)
-
-
-def _stays(run: Run, login: Step) -> bool:
-    return any(wait.source == run.successor.key for wait in login.operations_of(WaitForReplication))
+    return login.state is StepState.DONE and is_move(login, run.successor.key)
 
 
 def _wait_count(run: Run) -> int:
@@ -102,8 +81,7 @@ def _login_steps(run: Run) -> Iterator[Step]:
     siblings = [replica for replica in followers if replica.key != primary.key and _can_leave(replica, primary)]
     tried = [follower for follower in followers if follower.key == primary.key]
     if tried and run.recovery.last_step(StepKind.DEMOTE) is not None:  # A co-primary is logged in already.
-        start, stop = StartReplica(Threads.IO, ""), StopReplica(Threads.IO, "")
-        yield step_on(primary, StepKind.LOG_IN, (start, WaitForLogin(target.key, timeout=_TIMEOUT), stop))
+        yield trial_step(primary, target.key)
 
     spare_count = _spare_count(run)
     for replica in sorted(siblings, key=lambda replica: not will_acknowledge(run, replica.key)):
@@ -112,12 +90,12 @@ def _login_steps(run: Run) -> Iterator[Step]:
         if not (is_needed or misses_changes or replica.downtime):
             spare_count = spare_count and spare_count - acknowledges(replica)
             tried.append(replica)
-            yield _move_step(run, replica)
+            yield move_step(replica, primary.key, target.key, acknowledges=will_acknowledge(run, replica.key))
 
     lacking_count = _wait_count(run) - sum(will_acknowledge(run, server.key) for server in tried)
     untried = [replica for replica in siblings if replica not in tried and will_acknowledge(run, replica.key)]
     for replica in untried[: max(lacking_count, 0)]:
-        yield _visit_step(run, replica)
+        yield visit_step(replica, primary.key, target.key)
 
 
 def _can_leave(replica: Instance, primary: Instance) -> bool:
@@ -132,32 +110,3 @@ def _spare_count(run: Run) -> int | None:
     """Return how many acknowledging replicas the commits of the old primary can do without; None: all."""
     waits, count = waits_for(run.old_primary), sum(map(acknowledges, run.situation().direct_replicas))
     return None if waits is None else count - waits.wait_for_replica_count
-
-
-def _move_step(run: Run, replica: Instance) -> Step:
-    target, wanted = run.successor.key, will_acknowledge(run, replica.key)
-    switch = () if replica.semi_sync.replica_enabled in (None, wanted) else (SetSemiSync(replica=wanted),)
-    operations = (*_connect(run, replica, switch), WaitForReplication(target, timeout=_TIMEOUT))
-    return step_on(replica, StepKind.LOG_IN, operations, reversible=True, source=target)
-
-
-def _visit_step(run: Run, replica: Instance) -> Step:
-    connect = _connect(run, replica)
-    back = undo_of(connect, replica)
-    operations = (*connect, *back, WaitForReplication(run.recovery.failed, timeout=_TIMEOUT))
-    return step_on(replica, StepKind.LOG_IN, operations, undo=back, source=run.successor.key)
-
-
-def _connect(run: Run, replica: Instance, settings: Operations = ()) -> Operations:
-    """Return the operations that connect a replica to the target; its IO thread adopts the settings."""
-    primary, target = run.recovery.failed, run.successor.key
-    channel = channel_from(replica, primary)
-    assert channel is not None
-    name, change = channel_name(replica, channel), ChangeSource.of(channel, target)
-    leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_TIMEOUT), *settings
-    login = WaitForLogin(target, channel=channel.name, timeout=_TIMEOUT)
-    if not dialect_of(replica).mariadb:
-        return *leave, change.of_receiver(), StartReplica(Threads.IO, name), login
-    # MariaDB must stop the applier too, which fails while that waits for a lock.
-    is_applying = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))
-    return is_applying, *leave, StopReplica(channel=name), change, StartReplica(channel=name), login

@@ -38,7 +38,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
 }
 
 
-def decide(situation: Situation) -> Plan:
+def plan_recovery(situation: Situation) -> Plan:
     """Return the decision that a procedure needs: what is chosen and why. `dry_run.plan` adds the procedure's steps."""
     return _PLANNERS[situation.kind](situation)
 

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core import sequences
 from services.recovery.core.candidates.outcome import only_in_relay_log
-from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
 from services.recovery.core.durability import before_writes, desired, enforced
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.operations import (
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.upstream import upstream_steps
+from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.situation import Situation
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
+from services.recovery.core.steps.detach import detach_step
+from services.recovery.core.steps.operations import (
     EnableEvent,
     Operations,
     RefuseAllWrites,
@@ -22,22 +30,11 @@ from services.recovery.core.operations import (
     dialect_of,
     undo_of,
 )
-from services.recovery.core.procedures.repoint import repoint_step
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.steps import (
-    drain_step,
-    follow_step,
-    how_to_protect,
-    lost_steps,
-    promote_step,
-    restore_steps,
-    unstarted_step,
-    waits_for,
-    why_unprotected,
-    with_events,
-)
-from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.steps.promote import PromoteResult, enable_events, promote_step
+from services.recovery.core.steps.publish import PublishResult
+from services.recovery.core.steps.repoint import ErrantResult, follow_step, repoint_step, swap_semi_sync, unstarted_step
+from services.recovery.core.steps.restore import restore_steps
+from services.recovery.core.steps.verify import VerifyCommand, verify_step
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -82,14 +79,14 @@ def take_choice(run: Run, plan: Plan) -> None:
         loss=plan.loss,
         lost_replicas=plan.lost_replicas,
     )
-    reasons = {candidate.instance: candidate.reason for candidate in run.decide(plan).candidates}
+    reasons = {candidate.instance: candidate.reason for candidate in run.accept(plan).candidates}
     run.record_choice(plan.successor, reasons[run.successor.key])
 
 
 def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
-    promote = with_events(
+    promote = _with_events(
         promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.situation()
     )
     protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))
@@ -104,6 +101,12 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
         undo=(*promote.undo, *undo),
         source=promote.source,
     )
+
+
+def _with_events(promote: Step, chosen: Instance, failed: Instance, situation: Situation) -> Step:
+    """Return the promotion, with statements that enable the old primary's scheduled events if policy says so."""
+    enabled = enable_events(chosen, failed, situation.cluster) if situation.policy.move_events else ()
+    return replace(promote, operations=(*promote.operations, *enabled)) if enabled else promote
 
 
 def _attainable(run: Run, wait: SetSemiSync) -> SetSemiSync:
@@ -231,9 +234,11 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     if promoted is not None or not run.successor.sources:
         yield from _settle(run, upstreams)
 
-    is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication
+    is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication
     former = run.old_primary if is_unstarted else None
-    verified = yield from execute(Step(0, StepKind.VERIFY, successor), followers=_followers(run), former=former)
+    verified = yield from execute(
+        VerifyCommand(verify_step(successor), followers=run.servers(_followers(run)), former=former)
+    )
     _record_errant(run, verified)
     if verified.done and run.recovery.kind is RecoveryKind.SWITCHOVER and before_writes(run.situation(), run.successor):
         # A connected replica may still not acknowledge, and no timeout would end that wait.
@@ -273,7 +278,7 @@ def _followers(run: Run) -> list[InstanceKey]:
     """Return the servers that should replicate after the promotion, by endpoint."""
     recovery = run.recovery
     members = {candidate.instance for candidate in recovery.candidates}
-    if recovery.kind is RecoveryKind.SWITCHOVER and run.terms.start_replication:
+    if recovery.kind is RecoveryKind.SWITCHOVER and run.options.start_replication:
         members.add(recovery.failed)
     return sorted(members - {*recovery.lost_replicas, recovery.successor})
 
@@ -284,11 +289,11 @@ def _repoint(run: Run, replicas: Sequence[InstanceKey], beside: Sequence[Step] =
     yield from _settle(run, [*(_repoint_step(run, key) for key in replicas if key not in waiting), *beside])
     if not waiting:
         return
-    drains = [drain_step(run.server(key)) for key in waiting]
-    results = yield Together(drains, longest=run.policy.reasonable_maintenance_lag)
-    for key, drained in zip(waiting, results, strict=True):
-        if not drained.done:
-            _record_lost(run, key, f"the new source has purged what is still in its relay log: {drained.error}")
+    longest = run.policy.reasonable_maintenance_lag
+    results = yield Together([ApplyCommand(apply_step(replica), longest=longest) for replica in run.servers(waiting)])
+    for key, applied in zip(waiting, results, strict=True):
+        if not applied.done:
+            _record_lost(run, key, f"the new source has purged what is still in its relay log: {applied.error}")
     yield from _settle(run, [_repoint_step(run, key) for key in waiting if key not in run.recovery.lost_replicas])
 
 
@@ -350,8 +355,8 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
         yield step_on(successor, StepKind.DETACH, postponed)
 
     # An old primary that is not started gets what its re-point would have done.
-    if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
-        if swapped := sequences.swap_semi_sync(old_primary, successor):
+    if recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication:
+        if swapped := swap_semi_sync(old_primary, successor):
             yield as_replica(run, step_on(old_primary, StepKind.SEMI_SYNC, swapped))
         unstarted = unstarted_step(old_primary, successor, by_position=recovery.promotion_position is not None)
         if unstarted is not None and old_primary.key not in recovery.lost_replicas:
@@ -372,7 +377,14 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
         )
 
     for key in recovery.lost_replicas:
-        yield from lost_steps([run.server(key)], recovery.source_before(key), run.policy)
+        yield from _lost_steps([run.server(key)], recovery.source_before(key), run.policy)
+
+
+def _lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPolicy) -> Iterator[Step]:
+    """Yield the detachments that keep lost replicas from a returning former primary."""
+    for replica in sorted(lost, key=lambda replica: replica.key):
+        if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:
+            yield detach_step(replica, failed)
 
 
 def direct_followers(run: Run) -> list[InstanceKey]:

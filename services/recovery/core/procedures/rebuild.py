@@ -6,19 +6,20 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import InventoryResult
 from services.recovery.core.inventory import Inventory, why_not_cloned
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.operations import InstallPlugin, dialect_of
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.operations import InstallPlugin, dialect_of
+from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, clone_operations
+from services.recovery.core.steps.verify import verify_step
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import extra_of, lost_own, written_as_replica
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
@@ -43,7 +44,7 @@ def rebuild(run: Run) -> Procedure[None]:
         yield from fence(run)
         if not run.is_done(StepKind.COMPARE):
             yield from _compare(run, inventory)
-        yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
+        yield from require(verify_step(run.recovery.successor))
         if errant := _errant(run) or written_as_replica(run.old_primary, run.successor):
             clients = f"if privileged clients write to {server}, stop them first"
             raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks; {clients}")
@@ -64,13 +65,13 @@ def _plan_of(run: Run) -> Plan:
 def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     """Replace the data, and return the tables that the donor had before; None in a dry run."""
     if _plan_of(run).refusal is PlanRefusal.QUARANTINED:  # Its relay log may be newer than the primary's reading.
-        yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
-    *preparations, copy = run.decide(_plan_of(run)).steps
+        yield from require(verify_step(run.recovery.successor))
+    *preparations, copy = run.accept(_plan_of(run)).steps
     listing = yield from require(Step(0, StepKind.INVENTORY, copy.source))
     inventory = listing.inventory if isinstance(listing, InventoryResult) else None
     scope = run.snapshot.scope_argument(run.recovery.cluster_id)
     if inventory is not None and not copy.subject and (reason := why_not_cloned(inventory.engines, scope)):
-        run.decide(refused(run.situation(), (), PlanRefusal.NOT_SUPPORTED, reason))
+        run.accept(refused(run.situation(), (), PlanRefusal.NOT_SUPPORTED, reason))
     for step in preparations:
         yield from require(step)
 
@@ -82,7 +83,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
 
     yield from _detach(run)
     yield from fence(run)
-    yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
+    yield from require(verify_step(run.recovery.successor))
     if (errant := _errant(run)) and errant != exported:
         raise Abort(
             f"its errant transactions have changed during the export; `primacy rebuild {copy.instance}` repeats it"
@@ -98,7 +99,8 @@ def _compare(run: Run, inventory: Inventory | None) -> Procedure[None]:
     if run.old_primary.channels:
         yield from _detach(run)
         yield from fence(run)
-    yield from require(Step(0, StepKind.COMPARE, run.recovery.failed, source=copy.source), inventory=inventory)
+    step = Step(0, StepKind.COMPARE, run.recovery.failed, source=copy.source)
+    yield from require(CompareCommand(step, donor=inventory))
 
 
 def _detach_uncompared(run: Run) -> Procedure[None]:
@@ -159,7 +161,7 @@ def plan_rebuild(situation: Situation) -> Plan:
         steps = [
             step_on(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
             step_on(donor, StepKind.PREPARE, [InstallPlugin("clone")]),
-            step_on(server, StepKind.COPY, sequences.clone(donor.key), source=donor.key),
+            step_on(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
         steps = [

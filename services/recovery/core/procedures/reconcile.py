@@ -13,7 +13,10 @@ from typing import Final
 from services.recovery.core.durability import acknowledges, desired, enforced, is_disturbed, why_unattainable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.operations import (
+from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.steps.operations import (
     InstallSemiSync,
     Operation,
     Operations,
@@ -27,9 +30,6 @@ from services.recovery.core.operations import (
     Threads,
     dialect_of,
 )
-from services.recovery.core.procedures.refusals import refused
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.situation import Situation, instance_of
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState
@@ -46,7 +46,7 @@ def reconcile(run: Run) -> Procedure[None]:
     yield from _clean_up(run, (step for step in run.recovery.steps if step.state is StepState.UNKNOWN))
     members = (member for member in run.situation().cluster if not member.reading.has_failed)
     yield Together([Step(0, StepKind.PREFLIGHT, member.key) for member in members])
-    plan = run.decide(plan_reconcile(run.situation()))
+    plan = run.accept(plan_reconcile(run.situation()))
     run.update(successor=plan.successor, loss=plan.loss)
 
     tried: set[object] = set()

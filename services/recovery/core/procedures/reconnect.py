@@ -6,21 +6,21 @@ for a network timeout. A restarted IO thread shows which is true, and the next a
 
 from __future__ import annotations
 
-from services.recovery.core import sequences
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal, PromotionCandidate, Refusal
-from services.recovery.core.model.step import RecoveryState, StepKind, step_on
+from services.recovery.core.model.step import RecoveryState, StepKind
 from services.recovery.core.positions import channel_from
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.situation import Situation, silence
+from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 
 
 def reconnect(run: Run) -> Procedure[None]:
     """Restart the IO threads of the replicas of an unreachable source; one that reconnects is a success."""
-    plan = run.decide(plan_reconnect(run.situation()))
+    plan = run.accept(plan_reconnect(run.situation()))
     run.update(loss=plan.loss)
     results = yield Together(plan.steps)
     if not any(result.done for result in results):
@@ -35,11 +35,7 @@ def plan_reconnect(situation: Situation) -> Plan:
     source = situation.failed
     reasons = [(replica, _why_left_out(replica, situation)) for replica in situation.replicas]
     entries = tuple(PromotionCandidate.of(replica.key, why, "its IO thread reconnects") for replica, why in reasons)
-    steps = [
-        step_on(replica, StepKind.RECONNECT, sequences.reconnect(replica, source))
-        for replica, why in reasons
-        if why is None
-    ]
+    steps = [reconnect_step(replica, source) for replica, why in reasons if why is None]
     if not steps:
         reason = f"no replica of {source} could reconnect without a risk to its relay log"
         return refused(situation, entries, PlanRefusal.NOTHING_TO_DO, reason)

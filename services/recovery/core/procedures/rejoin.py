@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core import sequences
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
@@ -20,9 +19,9 @@ from services.recovery.core.replicate_from import why_not_replicate_from, why_ou
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
+from services.recovery.core.steps.attach import attach_step
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
 
 
 def rejoin(run: Run) -> Procedure[None]:
@@ -32,13 +31,13 @@ def rejoin(run: Run) -> Procedure[None]:
         return (yield from attach(run))  # A former leader has attached it; its applier is still to be checked.
     # Its errant transactions can be judged only when it is read-only. For any other refusal it keeps its sessions.
     if plan.refusal is not PlanRefusal.QUARANTINED:
-        run.decide(plan)
+        run.accept(plan)
     try:
         yield from fence_and_compare(run)
         plan = _plan_of(run)
         if plan.refusal is not PlanRefusal.NOTHING_TO_DO:
             assert run.recovery.loss is not None
-            run.update(loss=replace(run.decide(plan).loss, acknowledged=run.recovery.loss.acknowledged))
+            run.update(loss=replace(run.accept(plan).loss, acknowledged=run.recovery.loss.acknowledged))
         yield from in_order(run, plan.steps)
     except Abort as abort:
         if not run.recovery.cancelled_by:
@@ -123,7 +122,3 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
     if reason := why_out_of_order(server, primary, situation.snapshot, situation.policy.inherited):
         return PlanRefusal.VETO, reason
     return None
-
-
-def attach_step(server: Instance, primary: InstanceKey) -> Step:
-    return step_on(server, StepKind.ATTACH, sequences.attach(server, primary), source=primary)

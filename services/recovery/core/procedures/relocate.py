@@ -29,10 +29,12 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.positions import executed, held, missing, received, received_position
 from services.recovery.core.procedures.refusals import refused
-from services.recovery.core.procedures.repoint import repoint_step, why_orphan_cannot_move
+from services.recovery.core.procedures.repoint import why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
 from services.recovery.core.situation import Situation, instance_of, silence, unreadable
+from services.recovery.core.steps.repoint import repoint_step
+from services.recovery.core.steps.verify import VerifyCommand, verify_step
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
@@ -59,7 +61,7 @@ def relocate(run: Run) -> Procedure[None]:
     moved, attempts = _moved(run), _newest_repoints(run)
     if not moved:
         errors = "; ".join(f"{key}: {step.error}" for key, step in sorted(attempts.items()) if step.error)
-        run.decide(replace(plan, refusal_reason=errors or plan.refusal_reason))
+        run.accept(replace(plan, refusal_reason=errors or plan.refusal_reason))
 
     replicas = {*attempts, *(replica.key for replica in run.snapshot.direct_replicas(run.recovery.failed))}
     lost = sorted(replicas - moved.keys())
@@ -67,7 +69,7 @@ def relocate(run: Run) -> Procedure[None]:
         reason = f"lost: could not be re-pointed: {attempts[key].error}"
         candidates[key] = PromotionCandidate(key, CandidateVerdict.REFUSED, reason=reason)
     run.update(candidates=tuple(candidates.values()), lost_replicas=tuple(lost))
-    verified = yield from execute(Step(0, StepKind.VERIFY), followers=sorted(moved))
+    verified = yield from execute(VerifyCommand(verify_step(None), followers=run.servers(sorted(moved))))
     run.end(RecoveryState.SUCCEEDED if verified.done and not lost else RecoveryState.SUCCEEDED_WITH_LOSSES)
 
 

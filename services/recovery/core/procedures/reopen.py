@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core import sequences
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
-from services.recovery.core.operations import SetReadOnly, SetSemiSync
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
-from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.situation import Situation, instance_of, silence
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.fence import fence_step
+from services.recovery.core.steps.operations import SetReadOnly, SetSemiSync
 from services.shared.topology.instance import Instance
 
 
@@ -36,7 +36,7 @@ def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
     plan = plan_writable(run.situation())
     if plan.refusal is PlanRefusal.NOTHING_TO_DO and run.recovery.last_step(kind) is not None:
         return ()
-    run.update(successor=run.decide(plan).successor, loss=plan.loss)
+    run.update(successor=run.accept(plan).successor, loss=plan.loss)
     return plan.steps
 
 

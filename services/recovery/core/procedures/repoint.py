@@ -21,19 +21,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core import sequences
 from services.recovery.core.model.change import ChangeRefusal, Refused
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.operations import (
-    ChangeSource,
-    ExpectSource,
-    PositionOf,
-    StartReplicaUntil,
-    StopReplica,
-    WaitForPosition,
-    WaitForReplication,
-    WaitForTransactions,
-)
+from services.recovery.core.model.step import Step
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import (
     channel_from,
@@ -46,22 +35,27 @@ from services.recovery.core.positions import (
     union,
     without,
 )
-from services.recovery.core.procedures.steps import change_step, start_step, stop_step
 from services.recovery.core.replicate_from import unread_settings, why_not_replicate_from, why_out_of_order
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence, sources_above
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.change import change_step, start_step, stop_step
+from services.recovery.core.steps.operations import (
+    ChangeSource,
+    ExpectSource,
+    PositionOf,
+    StartReplicaUntil,
+    StopReplica,
+    WaitForPosition,
+    WaitForReplication,
+    WaitForTransactions,
+)
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, GroupMemberRole
 from services.shared.topology.snapshot import TopologySnapshot
-
-
-def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, successor: InstanceKey) -> Step:
-    """Return the re-point of a recovery; the step has a `source` only if that is not the successor."""
-    operations = sequences.repoint(replica, failed, source)
-    return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 
 def steps_by_gtid(replica: Instance, channel: ReplicationChannel, target: Instance) -> tuple[Step, ...]:

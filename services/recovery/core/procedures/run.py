@@ -6,19 +6,20 @@ as done, and repeating any other step is harmless.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from services.recovery.core.commands import GuardResult, RescueResult, StepResult
-from services.recovery.core.inventory import Inventory
 from services.recovery.core.model.plan import Plan, PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
+from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import drained
+from services.recovery.core.positions import as_applied
 from services.recovery.core.situation import Situation, absent, instance_of, unreadable
+from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.rescue import RescueResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -31,38 +32,23 @@ class Together:
     """Steps that run in parallel. The procedure gets their results in the same order, when all have ended.
 
     Attributes:
+        steps: A step that needs arguments is given as its command.
         then: The steps that are expected next. Their intents share the journal entry, which saves a commit while
             applications wait; they are skipped unless the procedure yields them next.
-        lasting: RESCUE: it continues for as long as it makes progress.
-        can_do_without: FREEZE: returns whether the procedure can go on without the servers that have failed meanwhile.
-        target: CATCH_UP and DRAIN: the GTID set to wait for; empty: what was received when the candidate was chosen.
-        keeps_up: CATCH_UP: the source is writable, and the replica must keep up with it.
-        longest: Longest wait for an applier that makes progress; None = no limit.
-        kills: FENCE: the agent may kill the process of the failed primary.
-        followers: VERIFY: the servers that should replicate.
-        former: VERIFY: an old primary that has no source.
-        inventory: COMPARE: the tables of the donor before the copy.
+        can_do_without: Returns whether the procedure can go on without the servers that have failed meanwhile.
     """
 
-    steps: Sequence[Step]
+    steps: Sequence[Step | Command]
     then: Sequence[Step] = ()
-    lasting: bool = False
     can_do_without: Callable[[], bool] | None = None
-    target: str = ""
-    keeps_up: bool = False
-    longest: timedelta | None = None
-    kills: bool = False
-    followers: Sequence[InstanceKey] = ()
-    former: Instance | None = None
-    inventory: Inventory | None = None
 
 
 Procedure = Generator[Together, Sequence[StepResult], T]
 
 
-def execute(step: Step, **details: Any) -> Procedure[StepResult]:
-    """Run one step and return its result; `details` are fields of `Together`."""
-    (result,) = yield Together([step], **details)
+def execute(step: Step | Command, then: Sequence[Step] = ()) -> Procedure[StepResult]:
+    """Run one step and return its result; `then` is as in `Together`."""
+    (result,) = yield Together([step], then)
     return result
 
 
@@ -80,7 +66,7 @@ class Run:
     Attributes:
         snapshot: The topology as discovery sees it now.
         now: The time of the event that is handled.
-        drain_timeout: Longest time without progress of an applier, or the limit of the request.
+        apply_timeout: Longest time without progress of an applier, or the limit of the request.
         readings: Servers as this recovery has read them; they take precedence over the snapshot.
         read_times: When each was read, unless a step has changed it since.
         former_primaries, rebuild_hook: See `Situation`.
@@ -97,13 +83,13 @@ class Run:
         self,
         recovery: Recovery,
         policy: PlanningPolicy,
-        drain_timeout: timedelta,
+        apply_timeout: timedelta,
         former_primaries: frozenset[InstanceKey] | None,
     ) -> None:
         self.recovery = recovery
-        self.terms = recovery.terms or Terms()
-        self.policy = policy.for_successor(self.terms.successor, automatic=recovery.started_by == AUTOMATIC)
-        self.drain_timeout = self.terms.catch_up_timeout or drain_timeout
+        self.options = recovery.options or RecoveryOptions()
+        self.policy = policy.for_successor(self.options.successor, automatic=recovery.started_by == AUTOMATIC)
+        self.apply_timeout = self.options.catch_up_timeout or apply_timeout
         self.snapshot = TopologySnapshot()
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
         self.readings: dict[InstanceKey, Instance] = {}
@@ -128,6 +114,9 @@ class Run:
     def server(self, key: InstanceKey) -> Instance:
         """Return a server as this recovery read it last, else as discovery saw it; empty if it was never seen."""
         return self.readings.get(key) or instance_of(self.snapshot, key)
+
+    def servers(self, keys: Iterable[InstanceKey]) -> tuple[Instance, ...]:
+        return tuple(map(self.server, keys))
 
     @property
     def old_primary(self) -> Instance:
@@ -157,13 +146,13 @@ class Run:
 
     def situation(self, **facts: Any) -> Situation:
         """Return the input of plans and guards; `facts` are further fields."""
-        recovery, terms = self.recovery, self.terms
+        recovery, options = self.recovery, self.options
         known: dict[str, Any] = {
-            "target": terms.successor,
-            "any_target": terms.choose_successor,
-            "start_replication": terms.start_replication,
-            "primary_donor": terms.primary_donor,
-            "catch_up_timeout": self.drain_timeout,
+            "target": options.successor,
+            "any_target": options.choose_successor,
+            "start_replication": options.start_replication,
+            "primary_donor": options.primary_donor,
+            "catch_up_timeout": self.apply_timeout,
             "automatic": recovery.started_by == AUTOMATIC,
             "fence": self.fence,
             "rescue": self.rescue,
@@ -208,14 +197,13 @@ class Run:
                 self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
         if isinstance(result, RescueResult):
             self.rescue = result
-        reads = step.kind in (StepKind.FENCE, StepKind.FREEZE, StepKind.PREFLIGHT)
         # The steps after a promotion copy the channel that the new primary had before.
         if result.reading is not None and step.kind is not StepKind.PROMOTE:
             self.observe(result.reading)
-        elif reads or result.dead or result.state is StepState.UNKNOWN:
+        elif command_class(step).probes or result.dead or result.state is StepState.UNKNOWN:
             self.observe(unreadable(server, result.error or result.outcome))
-        elif step.kind is StepKind.DRAIN and result.done:
-            self.readings[server.key], self._merged = drained(server), None  # No newer than the last reading.
+        elif step.kind is StepKind.APPLY and result.done:
+            self.readings[server.key], self._merged = as_applied(server), None  # No newer than the last reading.
         elif step.kind is StepKind.MAKE_READ_ONLY and result.done:
             self.observe(step.apply(server))
         else:
@@ -265,10 +253,9 @@ class Run:
         return intent if is_recent else self.record(replace(intent, start_time=self.now))
 
     def is_done(self, kind: StepKind, instance: InstanceKey | None = None) -> bool:
-        step = self.recovery.last_step(kind, instance)
-        return step is not None and step.state is StepState.DONE
+        return self.recovery.is_done(kind, instance)
 
-    def decide(self, plan: Plan) -> Plan:
+    def accept(self, plan: Plan) -> Plan:
         """Keep a plan with its reasons, and return it.
 
         Raises:

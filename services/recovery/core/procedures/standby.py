@@ -19,14 +19,14 @@ from services.shared.mysql.extra_transactions import extra_of, logged_alone
 def move_for_standby(run: Run) -> Procedure[None]:
     """Re-point the server of the recovery to its successor. The plan of a former leader is continued."""
     if run.recovery.change is None:
-        replica, source = run.recovery.failed, run.recovery.successor or run.terms.successor
+        replica, source = run.recovery.failed, run.recovery.successor or run.options.successor
         above = () if source is None else (source, *sources_above(run.snapshot, source))
         for key in dict.fromkeys(
             (replica, *above)
         ):  # From the bottom up, or it would seem to have errant transactions.
             yield from execute(Step(0, StepKind.PREFLIGHT, key))
         situation = run.situation(target=source)
-        run.decide(plan_standby_move(situation))
+        run.accept(plan_standby_move(situation))
         run.update(change=_change(situation), successor=source, loss=NO_PROMOTION)
     yield from change_topology(run)
 

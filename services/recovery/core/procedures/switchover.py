@@ -17,11 +17,9 @@ from typing import Final
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import loss_veto, veto, why_banned, why_broken, why_no_source
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
-from services.recovery.core.commands import ApplierResult, BlockResult, PreflightResult, PromoteResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import SetSemiSync, WaitForClients
 from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.procedures.failover import why_no_primary
 from services.recovery.core.procedures.logins import has_moved, release_commits, try_logins
@@ -37,17 +35,18 @@ from services.recovery.core.procedures.promotion import (
 )
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.steps import (
-    await_step,
-    block_step,
-    demote_step,
-    long_writes_step,
-    preflight_steps,
-)
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.situation import Situation
+from services.recovery.core.steps.applier import ApplierResult
+from services.recovery.core.steps.block import BlockResult, block_step, long_writes_step
+from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.demote import demote_step
+from services.recovery.core.steps.operations import SetSemiSync, WaitForClients
+from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
+from services.recovery.core.steps.promote import PromoteResult
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -117,12 +116,13 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
         if not run.is_done(StepKind.DEMOTE) and run.recovery.last_step(StepKind.BLOCK) is None:
-            steps = (catch_up,) if is_pair else (catch_up, demote_step(primary, target))
-            results = yield Together(steps, target=primary.executed_gtid_set, keeps_up=True)
-            for step, result in zip(steps, results, strict=True):
+            demotion = () if is_pair else (demote_step(primary, target),)
+            keep_up = CatchUpCommand(catch_up, target=primary.executed_gtid_set, keeps_up=True)
+            results = yield Together((keep_up, *demotion))
+            for step, result in zip((catch_up, *demotion), results, strict=True):
                 if not result.done:
                     raise Abort(f"nothing was blocked: {step.kind.value} at {step.instance} failed: {result.error}")
-        if run.recovery.last_step(StepKind.BLOCK) is None and not run.terms.force:
+        if run.recovery.last_step(StepKind.BLOCK) is None and not run.options.force:
             yield from try_logins(run)
 
         # 3. Drain the clients and block writes, if the target still keeps up. Only the first attempt saw the original
@@ -136,7 +136,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         block_time = None if blocked.since is None else run.now - blocked.since
 
         # 4. Wait until the target is exactly at the final position of the primary.
-        reached = yield from execute(catch_up, target=blocked.gtid_set)
+        reached = yield from execute(CatchUpCommand(catch_up, target=blocked.gtid_set))
         if problem := reached.error or _why_not_equal(run, blocked, reached):
             raise Abort(f"{target.key} did not catch up with {primary.key}: {problem}")
         assert isinstance(reached, ApplierResult)
@@ -155,18 +155,18 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
     primary = run.old_primary
     steps = preflight_steps(primary, run.snapshot.direct_replicas(primary.key))
     checks = dict(zip([step.instance for step in steps], (yield Together(steps)), strict=True))
-    plan = run.decide(plan_switchover(run.situation()))
+    plan = run.accept(plan_switchover(run.situation()))
     of_target = checks.get(plan.successor)
     if not checks[primary.key].done:
         raise Abort(checks[primary.key].error)
     if not isinstance(of_target, PreflightResult):
         raise Abort(f"{plan.successor} cannot be promoted: {of_target.error if of_target else 'it was not checked'}")
-    if of_target.refused_logins and not run.terms.force:
+    if of_target.refused_logins and not run.options.force:
         raise Abort(
             f"{plan.successor} cannot be promoted: {of_target.refused_logins};"
             " `primacy switchover --force` promotes it without these accounts"
         )
-    if run.terms.start_replication and plan.successor not in primary.sources and not of_target.has_account:
+    if run.options.start_replication and plan.successor not in primary.sources and not of_target.has_account:
         raise Abort(
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
             " password file, or leave it without replication: --no-start"
@@ -176,12 +176,12 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
 
 
 def _await_long_writes(run: Run) -> Procedure[None]:
-    terms, began = run.terms, run.now
-    waited = yield from execute(long_writes_step(run.old_primary, terms))
+    options, began = run.options, run.now
+    waited = yield from execute(long_writes_step(run.old_primary, options))
     if not waited.done:
         raise Abort(f"nothing was blocked: {waited.error}")
-    if terms.wait_for_writes and not terms.catch_up_timeout and run.now - began > timedelta(seconds=1):
-        run.drain_timeout = max(run.drain_timeout, terms.wait_for_writes)  # The target must now apply such a write.
+    if options.wait_for_writes and not options.catch_up_timeout and run.now - began > timedelta(seconds=1):
+        run.apply_timeout = max(run.apply_timeout, options.wait_for_writes)  # The target must now apply such a write.
 
 
 def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:

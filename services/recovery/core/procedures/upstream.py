@@ -11,7 +11,11 @@ from dataclasses import replace
 
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
-from services.recovery.core.operations import (
+from services.recovery.core.positions import applied_all
+from services.recovery.core.procedures.fence import require
+from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.situation import Situation
+from services.recovery.core.steps.operations import (
     ConnectUpstream,
     ExpectPassword,
     Operation,
@@ -25,10 +29,6 @@ from services.recovery.core.operations import (
     Threads,
     dialect_of,
 )
-from services.recovery.core.positions import applied_all
-from services.recovery.core.procedures.fence import require
-from services.recovery.core.procedures.run import Procedure, Run
-from services.recovery.core.situation import Situation
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.topology.channel import (
     ACCOUNT_ERRORS,
@@ -46,7 +46,7 @@ def reconcile_upstreams(run: Run) -> Procedure[None]:
     """Give one member the upstreams of its role."""
     run.update(loss=NO_PROMOTION)
     situation = run.situation(target=run.recovery.successor)
-    for step in run.decide(plan_upstreams(situation)).steps:
+    for step in run.accept(plan_upstreams(situation)).steps:
         yield from require(step)
     run.end(RecoveryState.SUCCEEDED)
 

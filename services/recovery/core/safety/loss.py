@@ -15,7 +15,6 @@ from functools import reduce
 from typing import Final
 
 from services.recovery.core.agents import LogOffer
-from services.recovery.core.commands import FenceResult, RescueResult
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -24,12 +23,13 @@ from services.recovery.core.model.plan import (
     LossState,
 )
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.operations import RefuseWriteTransactions, SetSemiSync
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.positions import Held, common, executed, missing, union, union_all
 from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
 from services.recovery.core.situation import Situation, instance_of, is_absent
+from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
+from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
@@ -150,16 +150,6 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     most = received if shows_waiting_commits(situation) else union(last, received)
     bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended)
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
-
-
-def may_have_ended_wait(step: Step) -> bool:
-    """Return whether a step is a fence that switches semi-sync off, and lost its connection after a change.
-
-    The lock-out of a stalled primary leaves the wait as it is.
-    """
-    if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
-        return False
-    return bool(step.operations_of(SetSemiSync)) and not step.operations_of(RefuseWriteTransactions)
 
 
 def _acknowledgers(

@@ -17,7 +17,6 @@ from services.recovery.core.candidates.outcome import why_no_donor
 from services.recovery.core.durability import is_confirmed_strict, is_disturbed
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.positions import (
     applied_all,
     by_position,
@@ -26,6 +25,7 @@ from services.recovery.core.positions import (
     executed,
     held,
     missing,
+    read_from,
     received,
     received_position,
     salvage,
@@ -33,8 +33,9 @@ from services.recovery.core.positions import (
     without,
 )
 from services.recovery.core.replicate_from import has_filters
-from services.recovery.core.sequences import NOT_YET_KNOWN
-from services.recovery.core.situation import Situation, instance_of, read_from
+from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
+from services.recovery.core.steps.sequences import NOT_YET_KNOWN
 from services.shared.mysql.extra_transactions import applied_position, extra_of, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance

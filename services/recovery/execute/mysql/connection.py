@@ -13,7 +13,7 @@ from itertools import product
 from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.operations import (
+from services.recovery.core.steps.operations import (
     EnableEvent,
     KillEach,
     KillIdle,

@@ -25,15 +25,15 @@ from services.recovery.core.health.readiness import (
     upstream_password_unusable,
 )
 from services.recovery.core.inventory import why_not_cloned
-from services.recovery.core.operations import ExpectPassword
 from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.procedures.upstream import password_checks
+from services.recovery.core.steps.operations import ExpectPassword
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings
-from services.recovery.execute.steps import describe
 from services.recovery.execute.upstream import password_problem
 from services.recovery.execute.waiting import TimeLimit
+from services.recovery.execute.work import describe
 from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
 from services.shared.registry.policy import Mode, Policy

@@ -23,8 +23,8 @@ from typing import Final
 from services.recovery.core.health.accounts import select_replication_users
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.software import Software
-from services.recovery.core.operations import StartReplica, Threads
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
+from services.recovery.core.steps.operations import StartReplica, Threads
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
 from services.recovery.execute.session import (

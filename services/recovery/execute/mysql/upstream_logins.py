@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from services.recovery.execute.accounts import UpstreamPasswords
-from services.recovery.execute.steps import describe
+from services.recovery.execute.work import describe
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect

@@ -27,7 +27,6 @@ from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
-from services.recovery.core.commands import Command, HookCommand, StepResult
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import (
     NO_HOOKS,
@@ -42,6 +41,8 @@ from services.recovery.core.hooks import (
     substituted,
 )
 from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.trace import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
 from services.recovery.ports import CallHook

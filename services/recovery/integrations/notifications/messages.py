@@ -384,7 +384,9 @@ def _problem(recovery: Recovery) -> Facts:
     if when is not None:
         yield "When", moment(when)
     if recovery.started_by != AUTOMATIC:
-        reason = f", because {recovery.terms.reason}" if recovery.terms is not None and recovery.terms.reason else ""
+        reason = (
+            f", because {recovery.options.reason}" if recovery.options is not None and recovery.options.reason else ""
+        )
         yield "Requested by", f"{recovery.started_by}{reason}"
 
 

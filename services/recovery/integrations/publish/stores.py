@@ -26,7 +26,6 @@ import grpc
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.key_value_entries import (
     TOKEN,
@@ -38,6 +37,7 @@ from services.recovery.core.key_value_entries import (
     reconcile,
 )
 from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
 from services.recovery.integrations.publish.ports import (
     KeyValueStore,

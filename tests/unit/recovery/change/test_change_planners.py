@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
-from services.recovery.core.operations import ExpectSource
 from services.recovery.core.procedures.changes.context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.steps.operations import ExpectSource
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync

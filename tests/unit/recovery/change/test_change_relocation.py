@@ -8,15 +8,15 @@ import pytest
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.step import Step
-from services.recovery.core.operations import (
+from services.recovery.core.procedures.changes.context import ChangeContext, affected
+from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.steps.operations import (
     ChangeSource,
     ExpectSource,
     PositionOf,
     WaitForPosition,
     WaitForTransactions,
 )
-from services.recovery.core.procedures.changes.context import ChangeContext, affected
-from services.recovery.core.procedures.changes.procedure import plan_change
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import GroupMember, GroupMemberRole, GroupState

@@ -11,7 +11,7 @@ import pytest
 from services.recovery.core.detections import Detections, detection_call
 from services.recovery.core.hooks import HookPoint, OnFailure
 from services.recovery.core.model.finding import BlockerKind, Finding
-from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
+from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from tests.support.eventually import eventually
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
@@ -30,7 +30,7 @@ class Watch:
     def __init__(self) -> None:
         self.detections = Detections(HOUR)
         self.now = NOW
-        self.records: list[Record] = []
+        self.records: list[JournalRecord] = []
 
     def sees(self, *findings: Finding, after: timedelta = SECOND, leads: bool = True, led: bool = True) -> list[str]:
         """Return the codes that hooks are to be told of."""
@@ -40,7 +40,7 @@ class Watch:
 
     def closed(self, state: RecoveryState) -> None:
         recovery = Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=state)
-        self.records = [Record(recovery, False, 7, 1, close_time=self.now)]
+        self.records = [JournalRecord(recovery, False, 7, 1, close_time=self.now)]
 
 
 def test_instance_is_told_of_once_as_suspect_and_once_as_failed() -> None:

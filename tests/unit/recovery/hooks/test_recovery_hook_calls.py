@@ -19,7 +19,6 @@ import pytest
 from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
-from services.recovery.core.commands import Command, HookCommand
 from services.recovery.core.engine.lease import nanoseconds
 from services.recovery.core.hooks import (
     Action,
@@ -35,6 +34,8 @@ from services.recovery.core.hooks import (
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.hook import HookCommand
 from services.recovery.integrations.hooks.caller import HookCaller, open_hook_channel
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import boottime_ns

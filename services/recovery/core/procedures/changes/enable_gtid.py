@@ -15,7 +15,11 @@ from datetime import timedelta
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
-from services.recovery.core.operations import (
+from services.recovery.core.positions import executed, missing
+from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
+from services.recovery.core.procedures.repoint import check_sets, check_settings, source_step
+from services.recovery.core.steps.change import change_step
+from services.recovery.core.steps.operations import (
     ChangeSource,
     ObserveWorkload,
     PositionOf,
@@ -25,10 +29,6 @@ from services.recovery.core.operations import (
     WaitForPosition,
     WaitForTransactions,
 )
-from services.recovery.core.positions import executed, missing
-from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
-from services.recovery.core.procedures.repoint import check_sets, check_settings, source_step
-from services.recovery.core.procedures.steps import change_step
 from services.shared.mysql.gtid import GTID_MODES, MariadbGtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance

@@ -1,4 +1,4 @@
-"""Makes a server the primary, detaches a replica, and changes semi-synchronous settings. Runs in a thread."""
+"""Makes a server the primary. Runs in a thread, under the lease."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import PromoteResult, StepResult
 from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import (
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import (
     ChangeSource,
     EnableEvent,
     Operations,
@@ -20,37 +19,20 @@ from services.recovery.core.operations import (
     StopReplica,
     apply_all,
 )
-from services.recovery.core.positions import channel_from, kept, salvage
+from services.recovery.core.steps.promote import PromoteResult
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.session import Ahead
-from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
+from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
 
 _EVENTS_S: Final = 0.1
 """Time for scheduled events before applications are told of the new primary; an application can have thousands."""
-_LATER_EVENTS_S: Final = 10.0
 _BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_LOCKS, Ahead.LOCK_OUT)
 _AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT)
-
-
-def semi_sync(work: AnyWork) -> StepResult:
-    """Set the variables on a new primary, or on an old one that does not replicate yet."""
-    switches = work.command.step.operations_of(SetSemiSync)
-    work.send_all(switches)
-    return work.done(
-        "waits for acknowledgements of replicas" if switches[-1].source else "does not wait for acknowledgements"
-    )
-
-
-def disable_wait(work: AnyWork) -> None:
-    """Disable the wait for acknowledgements on a replica, which may have started with it as a primary."""
-    if work.session.read_semi_sync(work.instance).semi_sync.source_enabled:
-        work.send_all((SetSemiSync(source=False),))
 
 
 def promote(work: AnyWork) -> StepResult:
@@ -80,7 +62,7 @@ def promote(work: AnyWork) -> StepResult:
     if state.channels and not in_pair:
         work.remember_account(state.channels[0].name)
     is_stopping = not in_pair and any(_is_stopping(work, channel) for channel in state.channels)
-    problem = "its IO thread has not stopped yet" if is_stopping else _send_without_waiting(work, rest, in_pair=in_pair)
+    problem = "its IO thread has not stopped yet" if is_stopping else send_without_waiting(work, rest, in_pair=in_pair)
     reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
     outcome = f"writable; but {problem}" if problem else "writable"
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
@@ -109,11 +91,11 @@ def _channel_operations(work: AnyWork, state: Instance) -> Operations:
 
 def _with_events(work: AnyWork, result: PromoteResult) -> PromoteResult:
     """Enable the scheduled events for which there is time; return the result with what is left."""
-    problem, events_left = _enable_events(work, _EVENTS_S)
+    problem, events_left = send_events(work, _EVENTS_S)
     return replace(result, outcome=f"{result.outcome}; but {problem}", events_left=events_left) if problem else result
 
 
-def _enable_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
+def send_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
     """Enable the step's scheduled events; return what was not done, if anything, and whether for lack of time.
 
     An event must still have the definer from the plan. Whoever may write events could replace one of an administrator
@@ -125,12 +107,12 @@ def _enable_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
     for event in (event for event in events if (event.database, event.name, event.definer) in disabled):
         if monotonic_s() - began_s > within_s:
             return "further scheduled events are enabled after that", True
-        if problem := _send_without_waiting(work, (event,)):
+        if problem := send_without_waiting(work, (event,)):
             return problem, False
     return "", False
 
 
-def _send_without_waiting(work: AnyWork, operations: Operations, *, in_pair: bool = False) -> str:
+def send_without_waiting(work: AnyWork, operations: Operations, *, in_pair: bool = False) -> str:
     """Send the remaining statements after a server is writable; it stays so if they fail.
 
     Return what was not done and why, or nothing. The server is not published yet, so slow statements continue in the
@@ -146,65 +128,3 @@ def _send_without_waiting(work: AnyWork, operations: Operations, *, in_pair: boo
         if not ended and not is_last:
             return f"{remaining[0]} takes long, and there remains: {'; '.join(remaining)}"
     return ""
-
-
-def make_writable(work: AnyWork) -> StepResult:
-    """Make a read-only primary writable; a server that has become a replica is not changed."""
-    state = work.read()
-    if any(channel.source != work.command.step.source for channel in state.channels_in_use):
-        sources = ", ".join(str(channel.source) for channel in state.channels)
-        return work.failed(f"it replicates from {sources}: it is no longer a primary")
-    if state.read_only is False and not (state.super_read_only or state.is_partly_fenced):
-        admit_writes(work)
-        return work.done("it was already writable")
-    writable = work.command.step.operations
-    work.send_all(writable)
-    admit_writes(work)
-    return work.done("writable")
-
-
-def detach(work: AnyWork) -> StepResult:
-    """Remove leftover replication from a new primary, or keep a lost replica from its former source."""
-    if work.command.recovery.kind.attaches:
-        work.send_all(work.command.step.operations)
-        return work.done("its channel was removed, with any delay and filters")
-    is_primary = work.instance.key == work.command.recovery.successor
-    return _finish_promotion(work) if is_primary else _detach(work, work.command.source)
-
-
-def _finish_promotion(work: AnyWork) -> StepResult:
-    if not work.session.dialect.mariadb:
-        end_waiting_appliers(work)
-    removal = [operation for operation in work.command.step.operations if not isinstance(operation, EnableEvent)]
-    try:
-        work.send_all(removal)
-    except StepFailed as failed:
-        return work.later(failed)
-    if problem := _enable_events(work, _LATER_EVENTS_S)[0]:
-        return work.failed(f"some scheduled events remain disabled: {problem}")
-    return work.done("no longer has a source" if removal else "its scheduled events are enabled")
-
-
-def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
-    """Keep a replica from connecting to its source, and preserve its relay log if that is not applied."""
-    state = work.read()
-    channel = channel_from(state, source)
-    if channel is None:
-        return work.done(f"it does not replicate from {source}")
-    if channel.io_state is not ThreadState.OFF:
-        work.send_all(sequences.stop_receiving(state, source))
-    state = when_applied(work, source)
-    if outcome := kept(state, source):
-        return work.done(outcome, remaining=salvage(state, source))
-    planned, amended = work.planned(state), None
-    if not work.command.step.operations_of(ChangeSource):  # It had a backlog when the step was planned.
-        planned = sequences.detach(state, source)
-        amended = (*work.command.step.operations, *planned)
-    stop, change = planned
-    assert isinstance(change, ChangeSource)
-    work.send_all((stop,), (change,))
-    channel = channel_from(work.read(), source)
-    if channel is not None and channel.executed_position is not None and change.needs_position:
-        change = change.at(channel.executed_position)
-    work.send_all((change,))
-    return replace(work.done(f"points at //{source} instead of {source}"), operations=amended)

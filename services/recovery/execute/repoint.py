@@ -1,55 +1,61 @@
-"""Stops replicas from receiving, restarts their IO threads, and re-points them. Runs in a thread, under the lease.
-
-If the source has vanished, the IO thread is connecting. It then stops after 2 s (MySQL 9.7, MariaDB 10.11) or 5 s
-(MariaDB 11.8 with semi-synchronous replication). It receives nothing after the stop request, so a freeze does not wait
-for its end. A replica that already has another source than the failed primary needs no freeze.
-"""
+"""Points a replica, or the old primary of a switchover, at its new source. Runs in a thread, under the lease."""
 
 from __future__ import annotations
 
-from typing import Final
+from dataclasses import replace
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import ApplierCommand, FreezeCommand, StepResult
 from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import (
-    ChangeSource,
-    SetSemiSync,
-    StartReplica,
-    StopReplica,
-)
-from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
+from services.recovery.core.positions import applied_all, channel_from
 from services.recovery.core.replicate_from import changed_settings, configured_delay
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.execute.applier import (
-    await_position,
-    has_reached,
-    is_exactly_at,
-    may_have_partial_transaction,
-    trim_relay_log,
-)
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import ChangeSource, SetSemiSync, StartReplica, StopReplica
+from services.recovery.core.steps.repoint import ErrantResult, RepointCommand
+from services.recovery.execute.applier import await_position, has_reached, is_exactly_at
+from services.recovery.execute.channels import receives, thread_errors, when_applied
+from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
+from services.recovery.execute.privileged_clients import lock_out_on_failure, release_as_replica
 from services.recovery.execute.session import Ahead
-from services.recovery.execute.steps import (
+from services.recovery.execute.work import (
     AnyWork,
     StepFailed,
     StillStopping,
     Work,
     end_application_sessions,
-    thread_errors,
-    when_applied,
-    why_not_applying,
+    keep_read_lock,
 )
-from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.gtid import GtidSet, abbreviated
-from services.shared.runtime.clock import monotonic_s, sleep
+from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-def repoint(work: Work[ApplierCommand]) -> StepResult:
+def repoint(work: Work[RepointCommand]) -> StepResult:
+    """Re-point a replica to the new primary; an old primary uses its configured channel."""
+    if work.instance.key != work.command.source:
+        return _repoint_replica(work)
+    start = work.command.step.operations_of(StartReplica)
+    extra = _errant_gtids(work)
+    if extra:
+        end_application_sessions(work)
+        problem = f"it has {extra}, which {work.command.successor} lacks: it was not started"
+        left = (f"primacy rejoin {work.instance.key}",)
+        return ErrantResult(work.number, StepState.FAILED, error=problem, remaining=left, errant=extra)
+    _place(work)
+    mariadb = work.session.dialect.mariadb
+    if not start:
+        outcome = "its channel, if any, starts at the position of the new primary; it is not started"
+        return _unblock(work, outcome) if mariadb else work.done(outcome)
+    set_replica_side(work)
+    if mariadb:
+        return _follow_and_unblock(work)
+    close_sessions(work)
+    return _repoint_replica(work)
+
+
+def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
     switches = (Ahead.SEMI_SYNC,) if work.command.step.operations_of(SetSemiSync) else ()
@@ -103,7 +109,7 @@ def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey) -> 
     return not work.session.has_half_transaction() and not work.session.is_locked()
 
 
-def _end_blockers(work: Work[ApplierCommand]) -> None:
+def _end_blockers(work: Work[RepointCommand]) -> None:
     """Kill the application sessions of a replica whose applier is stuck, if commits wait for this replica.
 
     An applier that waits for a lock cannot be stopped, and a backup may hold that lock for hours.
@@ -140,21 +146,21 @@ def set_replica_side(work: AnyWork, replica: Instance | None = None) -> None:
             work.send_all((needed,), rest, then_read=(Ahead.WAITING_APPLIERS,))
 
 
-def _apply_relay_log(work: Work[ApplierCommand], state: Instance) -> None:
+def _apply_relay_log(work: Work[RepointCommand], state: Instance) -> None:
     """Give a frozen replica a moment to apply what it has received.
 
     A re-point deletes the relay log, and a new primary that does not log replicated changes cannot resend them.
     """
     source = work.command.source
-    if not _receives(state, source) and not applied_all(state, source):
-        drained = when_applied(work, source)
-        has_stalled = drained.executed_gtid_set == state.executed_gtid_set and not applied_all(drained, source)
+    if not receives(state, source) and not applied_all(state, source):
+        after = when_applied(work, source)
+        has_stalled = after.executed_gtid_set == state.executed_gtid_set and not applied_all(after, source)
         if has_stalled and not configured_delay(state):
             _end_blockers(work)
 
 
 def _repoint_from_promotion_position(
-    work: Work[ApplierCommand], stop: StopReplica, change: ChangeSource, start: StartReplica
+    work: Work[RepointCommand], stop: StopReplica, change: ChangeSource, start: StartReplica
 ) -> None:
     """Let a replica without GTID continue in the new primary's binary log, if it is at the common position.
 
@@ -167,9 +173,7 @@ def _repoint_from_promotion_position(
             "no common position of its binary log and that of the new primary is known", (stop, change, start)
         )
     others = change.at(position.successor), start
-    await_position(
-        work, lambda replica: not _receives(replica, source) or has_reached(replica, source, position.failed)
-    )
+    await_position(work, lambda replica: not receives(replica, source) or has_reached(replica, source, position.failed))
     work.send_all(sequences.stop_receiving(work.instance, source), (stop, *others))
     await_position(work, lambda replica: applied_all(replica, source) is True)
     work.send_all((stop,), others)
@@ -179,11 +183,6 @@ def _repoint_from_promotion_position(
             f"it is not at {at} of {source}, the position of the new primary: it would miss or repeat changes"
         )
     work.send_all(others)
-
-
-def _receives(replica: Instance, source: InstanceKey) -> bool:
-    channel = channel_from(replica, source)
-    return channel is not None and channel.io_state is not ThreadState.OFF
 
 
 def await_connected(
@@ -200,106 +199,51 @@ def await_connected(
     )
 
 
-_STOPS: Final = 2
-"""Attempts to stop an IO thread: an operator or a script may start it at the same moment."""
-_QUIET_S: Final = 0.1
-"""A stopping IO thread that has received nothing for this long will receive nothing more: it checks for the stop
-request after each event.
-"""
-
-
-def freeze(work: Work[FreezeCommand]) -> StepResult:
-    """Stop a replica from receiving, and read its GTID set or position."""
-    source, before = work.command.source, None if work.command.current else work.read()
-    if before is not None and channel_from(before, source) is None:
-        # It was re-pointed since discovery read it. Frozen, it would stay behind, because no later step includes it.
-        outcome = f"left unchanged: it now replicates from {', '.join(map(str, before.sources)) or 'no server'}"
-        return StepResult(work.number, StepState.SKIPPED, outcome, reading=before)
-    if by_position(work.instance, source):
-        return _freeze_by_position(work, source)
-    # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
-    # thread of a replica that does not replicate is stopped only when the promotion is next.
-    if work.session.dialect.mariadb and work.command.recovery.successor is None:
-        state = before or work.read()
-        channel = channel_from(state, source)
-        if channel and _receives(state, source) and not channel.replicating and not applied_all(state, source):
-            return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
-    state = _stopped(work)
-    return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
-
-
-def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey) -> StepResult:
-    state = _without_partial_transaction(work, _stopped(work), source)
-    place = received_position(state, source)
-    shown = "an unknown position" if place is None else f"{place.file}:{place.position}"
-    return work.done(f"received up to {shown}{_still(state, source)}", reading=state)
-
-
-def _stopped(work: Work[FreezeCommand]) -> Instance:
-    """Stop the IO thread of a replica; return the replica at rest.
-
-    A server that completes the statement and still reports a running thread is no working replica: its position means
-    nothing, and it would not obey a promotion either.
-    """
-    source = work.command.source
-    (stop,) = work.command.step.operations
-    for _ in range(_STOPS):
-        sender = work.session.connection_id
-        with work.attempt(stop):
-            ended = work.send_or_leave(stop, then_read=(Ahead.SERVER,))
-        state = _at_rest(work, source)
-        # A statement without an answer may never have reached the server.
-        if not _receives(state, source) or (not ended and any(client.id == sender for client in work.clients())):
-            return state
-    raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
-
-
-def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
-    """Return a stopping replica once its received position no longer changes."""
+def _errant_gtids(work: Work[RepointCommand]) -> str:
+    """Return the errant transactions of an old primary; empty if there are none, or if they are not known."""
+    if work.command.recovery.promotion_position is not None:
+        return ""  # Without GTID the end of its binary log shows this: see `_place`.
     state = work.read()
-    deadline = monotonic_s() + work.limits.freeze.total_seconds()
-    while _receives(state, source) and monotonic_s() < deadline:
-        sleep(_QUIET_S)
-        before, state = state, work.read()
-        if _place(before, source) == _place(state, source):
-            break
-    return state
+    try:
+        with work.reader(work.command.successor) as session:
+            present = session.read_server(Instance(session.key))
+    except MysqlError:
+        return ""
+    return str(extra_of(state, present) or "")
 
 
-def _place(state: Instance, source: InstanceKey) -> tuple[object, ...]:
-    channel = channel_from(state, source)
-    return () if channel is None else (channel.received_gtid_set, channel.read_position)
+def _place(work: Work[RepointCommand]) -> None:
+    """Set the start position of an old primary without GTID to that of the new primary, unless this was already done.
 
-
-def _still(state: Instance, source: InstanceKey) -> str:
-    return "; its IO thread is stopping" if _receives(state, source) else ""
-
-
-def _shown(gtids: GtidSet | None) -> str:
-    if gtids is None:
-        return "an unknown set"
-    return abbreviated(str(gtids)) or "nothing"
-
-
-def _without_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:
-    """Return a replica without its half-received transaction, if this can be determined soon.
-
-    Other replicas received another part of it; compared by position, they would seem to be ahead or behind. It can be
-    determined only after the IO thread has stopped.
+    This is refused if it has written changes since it became read-only: they could not be detected later.
     """
-    within = work.limits.stopping if _receives(state, source) else work.limits.freeze
-    for _ in polls(within):
-        state = trim_relay_log(work, state, source)
-        if not may_have_partial_transaction(work, state, source) or why_not_applying(state, source):
-            break
-        state = work.read()
-    return state
+    position, successor = work.command.recovery.promotion_position, work.command.successor
+    state = work.session.read_settings(work.read())
+    channel = channel_from(state, successor)
+    begins = channel.read_position if channel is not None else None
+    if position is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
+        return
+    planned = [change.keeping(state).at(position.successor) for change in work.command.step.operations_of(ChangeSource)]
+    end = work.session.end_of_log()
+    if end is None or work.session.changes_data(position.failed, end):
+        at = f"{position.failed.file}:{position.failed.position}"
+        problem = f"its binary log has grown since it became read-only at {at}: compare its data with {successor}"
+        raise StepFailed(problem, planned)
+    work.send_all(planned)
 
 
-def reconnect(work: AnyWork) -> StepResult:
-    """Restart the IO thread of a replica, unless that would delete its relay log."""
-    for operation in work.command.step.operations:
-        if risk := why_not_reconnect(work.read(), work.command.source):
-            return work.failed(risk)
-        work.send_all((operation,))
-    return work.done("its IO thread was restarted")
+def _follow_and_unblock(work: Work[RepointCommand]) -> StepResult:
+    """Start replication from the new primary on the old one, with its configured channel."""
+    successor, start = work.command.successor, work.command.step.operations_of(StartReplica)
+    channel = channel_from(work.read(), successor)
+    if channel is None:
+        keep_read_lock(work)
+        return work.failed(f"its channel from {successor} no longer exists", start)
+    kept_out = release_as_replica(work, start)
+    result = lock_out_on_failure(work, lambda: await_connected(work, successor, channel, release_as_replica))
+    return replace(result, outcome=f"{result.outcome}{kept_out}")
+
+
+def _unblock(work: AnyWork, outcome: str) -> StepResult:
+    """Release the lock on an old primary whose replication is started by others; return a successful result."""
+    return work.done(f"{outcome}{release_as_replica(work)}")

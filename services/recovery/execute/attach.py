@@ -7,10 +7,13 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import sequences
-from services.recovery.core.commands import AttachCommand, StepResult
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.operations import (
+from services.recovery.core.positions import channel_from
+from services.recovery.core.replicate_from import configured_delay
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import (
     ChangeSource,
     EndRescue,
     Operation,
@@ -19,17 +22,15 @@ from services.recovery.core.operations import (
     SetSemiSync,
     StartReplica,
 )
-from services.recovery.core.positions import channel_from
-from services.recovery.core.replicate_from import configured_delay
 from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.channels import has_executed, thread_errors
 from services.recovery.execute.interpreter import copied_channel
-from services.recovery.execute.promotion import disable_wait
+from services.recovery.execute.privileged_clients import release_as_replica
 from services.recovery.execute.relay_log import is_damaged
-from services.recovery.execute.replicas import await_connected, set_replica_side
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, has_executed, thread_errors
-from services.recovery.execute.switchover import release_as_replica
+from services.recovery.execute.repoint import await_connected, set_replica_side
 from services.recovery.execute.upstream import remove_upstreams
 from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -46,7 +47,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
         return work.failed("it is writable")
     work.send_all((EndRescue(),))  # It may have been lost during a rescue.
     state = remove_upstreams(work, state)
-    disable_wait(work)
+    _disable_wait(work)
     set_replica_side(work)
     operations = planned = tuple(
         operation for operation in work.command.step.operations if not isinstance(operation, SetSemiSync)
@@ -55,7 +56,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if work.command.recovery.kind is RecoveryKind.REBUILD or not any(
         channel.source == source and channel.replicating for channel in state.channels
     ):
-        operations = planned if _fits(planned, state) else sequences.attach(state, source)
+        operations = planned if _fits(planned, state) else attach_operations(state, source)
         *stop, change, start = operations
         assert isinstance(change, ChangeSource)
         try:
@@ -81,6 +82,12 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
         return replace(result, error=f"{result.error}; if its data is the cause: `primacy rebuild {state.key}`")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
+
+
+def _disable_wait(work: AnyWork) -> None:
+    """Disable the wait for acknowledgements on a replica, which may have started with it as a primary."""
+    if work.session.read_semi_sync(work.instance).semi_sync.source_enabled:
+        work.send_all((SetSemiSync(source=False),))
 
 
 def _fits(planned: Operations, state: Instance) -> bool:
@@ -112,7 +119,7 @@ def _start(work: AnyWork, start: Operations) -> str:
 
 
 def channel_to_copy(
-    work: Work[AttachCommand], state: Instance, source: InstanceKey
+    work: Work[ChannelCommand], state: Instance, source: InstanceKey
 ) -> tuple[ReplicationChannel, ReplicationAccount]:
     """Return the channel of another replica, else the remembered one, and an account; or raise `StepFailed`."""
     for replica in work.command.replicas:

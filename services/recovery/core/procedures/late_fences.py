@@ -1,0 +1,84 @@
+"""Fences former primaries that return while a recovery is open, beside any procedure. Pure.
+
+No other recovery of a cluster can be registered meanwhile, so the open one must do it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.run import Run
+from services.recovery.core.safety.loss import actual_loss, corrected
+from services.recovery.core.situation import instance_of
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_MOST_FENCES: Final = 5
+"""Maximum number of attempts of one recovery to fence a server; later ones are separate recoveries."""
+_FENCE_PAUSE: Final = timedelta(seconds=1)
+"""After a server disappears again, its last reading is up to one poll interval old."""
+
+
+class LateFences:
+    """The fences that one recovery adds to its procedure."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._start_times: dict[InstanceKey, datetime] = {}
+
+    def take_due(self, former: Instance | None) -> Command | None:
+        """Return the fence for a former primary that is writable again, and count it as begun; None: none is due.
+
+        Args:
+            former: The server as last read. None: the primary that this recovery replaces; the procedure waits for
+                this fence, and a rollback undoes it.
+        """
+        run, recovery = self._run, self._run.recovery
+        server = former or run.old_primary
+        fences = [step for step in recovery.steps if (step.kind, step.instance) == (StepKind.FENCE, server.key)]
+        is_settled = bool(fences) and fences[-1].state in (StepState.RUNNING, StepState.DONE)
+        if former is None and is_settled and run.situation().is_fenced_from_outside:
+            # Such a fence ends with a restart. Discovery's reading of a stalled server may be older than it.
+            seen_time, fenced_time = instance_of(run.snapshot, server.key).reading.last_seen_time, fences[-1].end_time
+            is_settled = seen_time is None or fenced_time is None or seen_time < fenced_time
+        is_too_soon = server.key in self._start_times and run.now < self._start_times[server.key] + _FENCE_PAUSE
+        if is_settled or is_too_soon or len(fences) >= _MOST_FENCES or not self._must_fence(server, fences):
+            return None
+        self._start_times[server.key] = run.now
+        if former is None:
+            return FenceCommand(fence_step(server), instance=server, urgent=recovery.successor is None)
+        return FenceCommand(replace(fence_step(server), undo=()), instance=server, background=True)
+
+    def _must_fence(self, server: Instance, fences: Sequence[Step]) -> bool:
+        recovery, is_promoted = self._run.recovery, self._run.is_done(StepKind.PROMOTE)
+        if server.key == recovery.failed and recovery.kind is RecoveryKind.SWITCHOVER and is_promoted:
+            # It was rightly writable when the switchover began, and discovery may not have read it since.
+            promote, discovered = recovery.last_step(StepKind.PROMOTE), instance_of(self._run.snapshot, server.key)
+            promote_time, seen_time = promote.end_time if promote else None, discovered.reading.last_seen_time
+            return discovered.takes_writes and (promote_time is None or seen_time is None or seen_time > promote_time)
+        if server.key == recovery.failed:
+            return is_promoted or (bool(fences) and recovery.kind.begins_with_freeze and not recovery.error)
+        takes_part = any(step.instance == server.key and step not in fences for step in recovery.steps)
+        may_be_chosen = recovery.failed in server.sources and not is_promoted
+        return not (takes_part or may_be_chosen or server.key in (recovery.successor, recovery.requested_successor))
+
+    def correct_loss(self, ended: Step, results: Mapping[int, StepResult]) -> None:
+        """Replace the expected loss by the actual one, once the old primary is fenced and the new one verified.
+
+        Args:
+            results: Those of the steps that this leader has run, by number.
+        """
+        run, recovery = self._run, self._run.recovery
+        fence, verify = run.fence, recovery.last_step(StepKind.VERIFY)
+        if ended.kind not in (StepKind.FENCE, StepKind.VERIFY) or recovery.failed not in self._start_times:
+            return
+        if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in results:
+            fence = replace(fence, reading=fence.reading and run.situation().as_writer(fence.reading))
+            loss, extra = actual_loss(recovery, fence, results[verify.number].reading)
+            run.update(loss=corrected(recovery.loss, loss), extra=extra)

@@ -1,0 +1,69 @@
+"""What APPLY, CATCH_UP and REPOINT share: they wait for the applier of a replica. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
+from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.positions import as_applied, by_position
+from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
+from services.shared.mysql.change_source import LATER
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, kw_only=True)
+class ApplierCommand(Command):
+    """A step that waits for an applier.
+
+    Attributes:
+        target: The GTID set that it must have executed; empty: what the holder had received at the choice.
+        keeps_up: The source is writable, and the replica must keep up with it.
+        lasting: The timeout restarts whenever a change was applied.
+        longest: Longest time to wait in any case; None = no limit.
+    """
+
+    shows_progress = True
+
+    target: str = ""
+    keeps_up: bool = False
+    timeout: timedelta = timedelta(seconds=10)
+    lasting: bool = False
+    longest: timedelta | None = None
+
+    @property
+    def holder(self) -> InstanceKey | None:
+        """The server that has the transactions to apply."""
+        return self.step.source
+
+    def begin(self, context: Context) -> Command:
+        recovery, options = self.recovery, self.recovery.options or RecoveryOptions()
+        received = (
+            candidate.received_gtid_set for candidate in recovery.candidates if candidate.instance == self.holder
+        )
+        # A failover waits as long as the applier makes progress; a healthy primary can just continue.
+        lasting = options.catch_up_timeout is None and recovery.kind is not RecoveryKind.SWITCHOVER
+        return replace(self, target=self.target or next(received, ""), timeout=context.apply_timeout, lasting=lasting)
+
+    def assume_applied(self, server: Instance, dry_run: DryRun) -> StepResult:
+        """Return the result of a dry run in which the replica reaches its target."""
+        dry_run.update(as_applied(server, fetched=self.target))
+        position = PromotionPosition(LATER, LATER) if by_position(server, self.source) else None
+        return ApplierResult(self.step.number, StepState.DONE, gtid_set=self.target, promotion_position=position)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplierResult(StepResult):
+    """Result of APPLY and CATCH_UP.
+
+    Attributes:
+        gtid_set: What the replica has executed; None = not known.
+        source_gtid_set: CATCH_UP from a blocked primary: its final executed set; None = it did not respond.
+        promotion_position: Without GTID: the position of the replica; None: not known, or it was already writable.
+    """
+
+    gtid_set: str | None = None
+    source_gtid_set: str | None = None
+    promotion_position: PromotionPosition | None = None

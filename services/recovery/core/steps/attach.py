@@ -1,0 +1,61 @@
+"""ATTACH: a server that came back, or a copy, becomes a replica of the primary. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from services.recovery.core.model.member import EffectKind
+from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.steps.command import Command, Context
+from services.recovery.core.steps.operations import ChangeSource, Operations, StartReplica, StopReplica
+from services.recovery.core.steps.sequences import new_channel
+from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, kw_only=True)
+class ChannelCommand(Command):
+    """A step that needs a channel to copy, since its server may have none.
+
+    Attributes:
+        replicas: Replicas of the primary, whose channels may be copied.
+        remembered: The channel to copy without them.
+    """
+
+    replicas: tuple[Instance, ...] = ()
+    remembered: ReplicationChannel | None = None
+
+    def begin(self, context: Context) -> Command:
+        key, replicas = self.step.instance, context.snapshot.direct_replicas(self.successor)
+        others = tuple(other for other in replicas if other.key != key and other.reading.last_check_valid)
+        return replace(
+            self, was_primary=context.was_primary(key), replicas=others, remembered=context.remembered_channel
+        )
+
+
+class AttachCommand(ChannelCommand):
+    """Make a read-only server a replica of the primary, and check that it applies."""
+
+    kind = StepKind.ATTACH
+    hold = timedelta(seconds=30)
+
+    @classmethod
+    def effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().effects(step)
+        if step.is_first_entry:
+            yield EffectKind.REASSIGNED
+
+
+def attach_step(server: Instance, primary: InstanceKey) -> Step:
+    return step_on(server, StepKind.ATTACH, attach_operations(server, primary), source=primary)
+
+
+def attach_operations(instance: Instance, source: InstanceKey) -> Operations:
+    """Return the operations that make a server replicate by GTID, with the channel that it has or with a new one."""
+    if not instance.channels:
+        return new_channel(instance, source), StartReplica(channel="")
+    name = instance.channels[0].name
+    return StopReplica(), ChangeSource.of(instance.channels[0], source), StartReplica(channel=name)

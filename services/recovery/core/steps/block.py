@@ -1,0 +1,72 @@
+"""AWAIT_WRITES and BLOCK: a healthy primary stops taking writes, for a switchover. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.fence import fence_operations
+from services.recovery.core.steps.operations import (
+    KillSessions,
+    SetReadLock,
+    SetReadOnly,
+    WaitForClients,
+    WaitForLongWrites,
+    dialect_of,
+    undo_of,
+)
+from services.shared.topology.instance import Instance
+
+
+class AwaitWritesCommand(Command):
+    """Wait until a primary has no long write, while all writes continue."""
+
+    kind = StepKind.AWAIT_WRITES
+    shows_progress = True
+
+
+def long_writes_step(primary: Instance, options: RecoveryOptions) -> Step:
+    """Return the step that waits for long writes; by default only for one that is about to end."""
+    if options.kill_long_writes:  # A shutdown waits 30 s for its switchover.
+        kill = WaitForLongWrites(kills=True, timeout=timedelta(seconds=20))
+        return step_on(primary, StepKind.AWAIT_WRITES, (kill,), hold=timedelta(seconds=25))
+    wait = WaitForLongWrites(timeout=options.wait_for_writes or timedelta(seconds=3))
+    return step_on(primary, StepKind.AWAIT_WRITES, (wait,))
+
+
+class BlockCommand(Command):
+    """Drain the clients of a primary, and make it read-only."""
+
+    kind = StepKind.BLOCK
+    hold = timedelta(seconds=15)
+    phase = "block"
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        return BlockResult(self.step.number, StepState.DONE, gtid_set=server.executed_gtid_set)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockResult(StepResult):
+    """Result of BLOCK.
+
+    Attributes:
+        gtid_set: What the primary had executed when it became read-only.
+        since: Time between that moment and the end of the step; None: it was read-only before.
+    """
+
+    gtid_set: str
+    since: timedelta | None = None
+
+
+def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:
+    """Return the step that blocks writes. If sessions obstruct it, it becomes a fence, so it has the undo of one."""
+    fence = fence_operations(primary)
+    undo = undo_of(fence, SetReadOnly(False).apply(primary))
+    drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
+    if dialect_of(primary).mariadb:
+        return step_on(primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
+    close = (KillSessions(),) if drain else ()  # MariaDB's fence begins with that.
+    return step_on(primary, StepKind.BLOCK, (*drain, *close, SetReadOnly(True)), undo=undo)

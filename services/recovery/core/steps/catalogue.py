@@ -1,0 +1,91 @@
+"""The class of each kind of step. Pure.
+
+A further kind needs a member of `StepKind` and of its enum in `recovery.proto`, a class that is listed here, and, if it
+runs on a server, a function that `execute/executor.py` lists.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core.model.step import Step
+from services.recovery.core.steps.apply import ApplyCommand
+from services.recovery.core.steps.attach import AttachCommand
+from services.recovery.core.steps.block import AwaitWritesCommand, BlockCommand
+from services.recovery.core.steps.catch_up import CatchUpCommand
+from services.recovery.core.steps.change import ChangeCommand, UndoCommand
+from services.recovery.core.steps.choose import ChooseCommand
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.configure import ConfigureCommand, SemiSyncCommand
+from services.recovery.core.steps.demote import DemoteCommand
+from services.recovery.core.steps.detach import DetachCommand
+from services.recovery.core.steps.fence import FenceCommand, LockOutCommand
+from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.steps.log_in import LogInCommand
+from services.recovery.core.steps.preflight import PreflightCommand
+from services.recovery.core.steps.promote import PromoteCommand
+from services.recovery.core.steps.publish import PublishCommand, RouteCommand, StoreCommand
+from services.recovery.core.steps.read_only import MakeReadOnlyCommand, MakeWritableCommand
+from services.recovery.core.steps.rebuild import (
+    CompareCommand,
+    CopyCommand,
+    ExportCommand,
+    InventoryCommand,
+    PrepareCommand,
+)
+from services.recovery.core.steps.reconnect import ReconnectCommand
+from services.recovery.core.steps.repoint import RepointCommand
+from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
+from services.recovery.core.steps.restore import RestoreCommand
+from services.recovery.core.steps.upstream import UpstreamCommand
+from services.recovery.core.steps.verify import VerifyCommand
+
+_CLASSES: Final[tuple[type[Command], ...]] = (
+    PreflightCommand,
+    FenceCommand,
+    LockOutCommand,
+    AwaitWritesCommand,
+    DemoteCommand,
+    LogInCommand,
+    BlockCommand,
+    FreezeCommand,
+    RescueCommand,
+    EndRescueCommand,
+    ChooseCommand,
+    SemiSyncCommand,
+    ConfigureCommand,
+    UpstreamCommand,
+    CatchUpCommand,
+    ApplyCommand,
+    PromoteCommand,
+    MakeReadOnlyCommand,
+    MakeWritableCommand,
+    PublishCommand,
+    RepointCommand,
+    AttachCommand,
+    InventoryCommand,
+    PrepareCommand,
+    ExportCommand,
+    CopyCommand,
+    CompareCommand,
+    RestoreCommand,
+    DetachCommand,
+    VerifyCommand,
+    HookCommand,
+    StoreCommand,
+    RouteCommand,
+    ChangeCommand,
+    UndoCommand,
+    ReconnectCommand,
+)
+COMMANDS: Final = {command.kind: command for command in _CLASSES}
+
+
+def command_class(step: Step) -> type[Command]:
+    return COMMANDS[step.kind]
+
+
+def as_command(step: Step | Command) -> Command:
+    """Return a command as it is, and for a step the one without further arguments."""
+    return step if isinstance(step, Command) else command_class(step)(step)

@@ -1,0 +1,65 @@
+"""CONFIGURE and SEMI_SYNC: the settings on which durability depends. Pure."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from services.recovery.core.model.recovery import SemiSyncSource
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.operations import Operations, SetSemiSync
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import Flavor
+
+
+class ConfigureCommand(Command):
+    """Change settings of a server; the step's `purpose` names them."""
+
+    kind = StepKind.CONFIGURE
+    hold = timedelta(seconds=30)
+    is_guarded = False  # It stops an applier only after the whole relay log is applied.
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        return self.done(reading=server)
+
+
+class SemiSyncCommand(Command):
+    """Switch the wait for acknowledgements after a promotion."""
+
+    kind = StepKind.SEMI_SYNC
+    hold = timedelta(seconds=20)
+
+
+def waits_for(primary: Instance) -> SemiSyncSource | None:
+    """Return how a primary waited for acknowledgements when last seen; None = it did not, or this is not known."""
+    semi_sync = primary.semi_sync
+    count = 1 if primary.flavor is Flavor.MARIADB else semi_sync.wait_for_replica_count or 1
+    return SemiSyncSource(count, semi_sync.timeout) if semi_sync.source_enabled else None
+
+
+def why_unprotected(waits: SemiSyncSource, successor: Instance, ready: int) -> str:
+    """Return why a new primary does not wait for acknowledgements; empty if it can."""
+    if successor.semi_sync.source_enabled is None:
+        return "the plugin of semi-synchronous replication is not installed there, or was not read"
+    if ready < waits.wait_for_replica_count:
+        return f"acknowledging replicas: {ready}; the old primary waited for {waits.wait_for_replica_count}"
+    return ""
+
+
+def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int) -> Operations:
+    """Return the operations that make a new primary wait for acknowledgements as the old one did, if it can.
+
+    If the new primary is configured to wait but has too few acknowledging replicas, its wait is disabled: otherwise its
+    commits would hang.
+
+    Args:
+        waits: The settings of the old primary; None = it did not wait.
+        ready: Number of its acknowledging replicas.
+    """
+    own = waits_for(successor)
+    wanted = waits or own
+    if wanted is not None and why_unprotected(wanted, successor, ready):
+        return (SetSemiSync(source=False),) if own is not None else ()
+    if waits is None:
+        return ()
+    return (SetSemiSync(source=True, replica_count=waits.wait_for_replica_count, timeout=waits.timeout),)

@@ -1,0 +1,46 @@
+"""DETACH: a server loses its source. Pure."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from services.recovery.core.model.member import Role
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.positions import kept
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.operations import ChangeSource, StopReplica
+from services.recovery.core.steps.sequences import repoint, stop_receiving
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import DETACHED, InstanceKey
+
+
+class DetachCommand(Command):
+    """Keep a lost replica from its former source, or remove the channels of a new primary or of a server to copy."""
+
+    kind = StepKind.DETACH
+    hold = timedelta(seconds=20)
+
+    @classmethod
+    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """A replica leaves when it is detached for its copy. After that, the role follows from the copy."""
+        if step.state is not StepState.RUNNING or not recovery.kind.attaches or before is not Role.REPLICA:
+            return None
+        copy = recovery.begun_copy
+        return Role.LEFT if copy is None or step.number < copy.number else None
+
+
+def detach_step(replica: Instance, source: InstanceKey) -> Step:
+    """Return the step for a lost replica. One with an unapplied relay log only stops receiving: see `salvage`."""
+    outcome = kept(replica, source)
+    operations = stop_receiving(replica, source) if outcome else detach_operations(replica, source)
+    return step_on(replica, StepKind.DETACH, operations, outcome=outcome)
+
+
+def detach_operations(instance: Instance, source: InstanceKey) -> tuple[StopReplica, ChangeSource]:
+    """Return the operations that detach a replica: its source becomes `//host`, which cannot exist.
+
+    Its positions stay, and removing the slashes reattaches it.
+    """
+    detached = InstanceKey(DETACHED + source.host, source.port)
+    return repoint(instance, source, detached)[:2]

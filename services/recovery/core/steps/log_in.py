@@ -1,0 +1,91 @@
+"""LOG_IN: a server connects to the target of a switchover before any write is blocked. Pure.
+
+The old primary makes a trial. A replica moves below the target, or visits it and returns: see `procedures/logins.py`.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.positions import channel_from
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.operations import (
+    ChangeSource,
+    Operations,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+    WaitForLogin,
+    WaitForReplication,
+    WaitForSource,
+    WaitForTransactions,
+    dialect_of,
+    undo_of,
+)
+from services.recovery.core.steps.sequences import channel_name
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_TIMEOUT: Final = timedelta(seconds=5)
+"""For each wait of a login; three of them leave its statements enough of the step's hold."""
+
+
+class LogInCommand(Command):
+    """Connect a server to the target."""
+
+    kind = StepKind.LOG_IN
+    hold = timedelta(seconds=30)
+    phase = "prepare"
+
+
+def trial_step(primary: Instance, target: InstanceKey) -> Step:
+    """Return the step in which the old primary starts and stops the IO thread of its new channel."""
+    start, stop = StartReplica(Threads.IO, ""), StopReplica(Threads.IO, "")
+    return step_on(primary, StepKind.LOG_IN, (start, WaitForLogin(target, timeout=_TIMEOUT), stop))
+
+
+def move_step(replica: Instance, primary: InstanceKey, target: InstanceKey, *, acknowledges: bool) -> Step:
+    """Return the step in which a replica moves below the target, and stays there."""
+    switch = () if replica.semi_sync.replica_enabled in (None, acknowledges) else (SetSemiSync(replica=acknowledges),)
+    operations = (*_connect(replica, primary, target, switch), WaitForReplication(target, timeout=_TIMEOUT))
+    return step_on(replica, StepKind.LOG_IN, operations, reversible=True, source=target)
+
+
+def visit_step(replica: Instance, primary: InstanceKey, target: InstanceKey) -> Step:
+    """Return the step in which a replica connects to the target, and returns to the primary."""
+    connect = _connect(replica, primary, target)
+    back = undo_of(connect, replica)
+    operations = (*connect, *back, WaitForReplication(primary, timeout=_TIMEOUT))
+    return step_on(replica, StepKind.LOG_IN, operations, undo=back, source=target)
+
+
+def is_move(step: Step, target: InstanceKey) -> bool:
+    return _ends_below(step, target)
+
+
+def is_visit(step: Step, primary: InstanceKey) -> bool:
+    return _ends_below(step, primary)
+
+
+def _ends_below(step: Step, source: InstanceKey) -> bool:
+    """Return whether a step is a login after which its server replicates from a source."""
+    return step.kind is StepKind.LOG_IN and any(
+        wait.source == source for wait in step.operations_of(WaitForReplication)
+    )
+
+
+def _connect(replica: Instance, primary: InstanceKey, target: InstanceKey, settings: Operations = ()) -> Operations:
+    """Return the operations that connect a replica to the target; its IO thread adopts the settings."""
+    channel = channel_from(replica, primary)
+    assert channel is not None
+    name, change = channel_name(replica, channel), ChangeSource.of(channel, target)
+    leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_TIMEOUT), *settings
+    login = WaitForLogin(target, channel=channel.name, timeout=_TIMEOUT)
+    if not dialect_of(replica).mariadb:
+        return *leave, change.of_receiver(), StartReplica(Threads.IO, name), login
+    # MariaDB must stop the applier too, which fails while that waits for a lock.
+    is_applying = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))
+    return is_applying, *leave, StopReplica(channel=name), change, StartReplica(channel=name), login

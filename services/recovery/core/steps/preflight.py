@@ -1,0 +1,37 @@
+"""PREFLIGHT: the checks before any change. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.shared.topology.instance import Instance
+
+
+class PreflightCommand(Command):
+    """Check the requirements of a switchover on a server, or read its configuration."""
+
+    kind = StepKind.PREFLIGHT
+    probes = True
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        return PreflightResult(self.step.number, StepState.DONE, reading=server, has_account=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreflightResult(StepResult):
+    """Result of PREFLIGHT on a replica.
+
+    Attributes:
+        has_account: A replication account for the old primary is known.
+        refused_logins: Which accounts of the old primary could not log in there, with the remedy; empty = none.
+    """
+
+    has_account: bool = False
+    refused_logins: str = ""
+
+
+def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:
+    return tuple(Step(0, StepKind.PREFLIGHT, server.key) for server in (primary, *replicas))

@@ -1,0 +1,140 @@
+"""PROMOTE: a replica becomes the primary. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from services.recovery.core.model.member import EffectKind, Role
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of
+from services.recovery.core.steps.read_only import refuse_writes
+from services.recovery.core.steps.sequences import remove_channels, repoint, resume_replication
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+class PromoteCommand(Command):
+    """Make a replica writable, and remove its replication."""
+
+    kind = StepKind.PROMOTE
+    hold = timedelta(seconds=20)
+    phase = "promote"
+    promotes = True
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        return PromoteResult(self.step.number, StepState.DONE, reading=server)
+
+    @classmethod
+    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """The intent claims the server, until it is certain that no promotion has taken effect there."""
+        if step.state is StepState.RUNNING:
+            return Role.CLAIMED
+        has_failed = step.state in (StepState.FAILED, StepState.SKIPPED)
+        return Role.LEFT if has_failed and step.instance not in recovery.maybe_promoted else None
+
+    @classmethod
+    def effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().effects(step)
+        if step.is_first_entry:
+            yield EffectKind.REASSIGNED
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PromoteResult(StepResult):
+    """Result of PROMOTE.
+
+    Attributes:
+        since: Time from when the server became writable to the end of the step; None: it was writable before.
+        events_left: Not all scheduled events were enabled: each takes a disk write, and applications wait.
+    """
+
+    since: timedelta | None = None
+    events_left: bool = False
+
+
+def promote_step(chosen: Instance, failed: Instance, interim: InstanceKey | None = None) -> Step:
+    """Return the step that promotes a replica; a co-primary keeps replicating from the other one."""
+    if chosen.key not in failed.sources:
+        return step_on(chosen, StepKind.PROMOTE, _promotion(chosen), undo=_undo_of_promotion(chosen))
+    if interim is not None:
+        channels = (
+            channel.from_source(interim) if channel.source == failed.key else channel for channel in chosen.channels
+        )
+        chosen = replace(chosen, channels=tuple(channels))
+    writable = () if chosen.read_only is False and not chosen.super_read_only else (SetReadOnly(False),)
+    operations = (*writable, *_restore_pair(chosen, failed.key))
+    return step_on(chosen, StepKind.PROMOTE, operations, source=failed.key)
+
+
+def _promotion(instance: Instance) -> Operations:
+    """Return the operations that make a replica writable and remove its replication.
+
+    They have this order because applications are waiting. The replica receives nothing more and has applied everything,
+    so its threads are harmless, and stopping them may take long: while they connect to a vanished host, or while a
+    backup locks the server (`FLUSH TABLES WITH READ LOCK`, `LOCK INSTANCE FOR BACKUP`). Neither blocks a change of
+    `read_only`.
+    """
+    return (SetReadOnly(False), *remove_channels(instance))
+
+
+def _undo_of_promotion(instance: Instance) -> Operations:
+    """Return the operations that undo a failed promotion: the server is read-only and replicates again, if it can.
+
+    It may have become writable before the promotion failed, and the old primary will be writable again.
+    """
+    if not instance.channels:
+        return ()
+    read_only = () if instance.read_only is False else (refuse_writes(instance),)
+    return (*read_only, StartReplica())
+
+
+def _restore_pair(instance: Instance, other: InstanceKey) -> Operations:
+    """Return the operations that keep a promoted co-primary a replica of the other one, for when that one returns."""
+    sources = [channel.source for channel in instance.channels]
+    return (
+        repoint(instance, sources[0], other)
+        if sources and other not in sources
+        else resume_replication(instance, other)
+    )
+
+
+def enable_events(instance: Instance, old_primary: Instance, members: Iterable[Instance]) -> Operations:
+    """Return the operations that enable the old primary's scheduled events on the new one.
+
+    Replication disables every event on a replica, whatever its state on the source. So events that were disabled on the
+    old primary, as far as it was read, stay disabled. Each event keeps its definer, which would otherwise become
+    primacy's account. The old primary disables its own events when it replicates these statements, so they are logged
+    unless they could stop a member's applier: one that checks privileges, or whose server lacks the event.
+    """
+    settings, before = instance.settings, old_primary.settings
+    if settings is None:
+        return ()
+    disabled = {
+        (event.database, event.name) for event in (before.idle_events if before else ()) if not event.by_replication
+    }
+    replicas = [member for member in members if member.channels]
+    may_log = not any(map(_may_check_privileges, replicas))
+    present = [_events_of(replica) for replica in replicas if replica.key != old_primary.key]
+    return tuple(
+        EnableEvent(
+            event.database,
+            event.name,
+            event.definer,
+            logged=may_log and all((event.database, event.name) in events for events in present),
+        )
+        for event in settings.idle_events
+        if event.by_replication and (event.database, event.name) not in disabled
+    )
+
+
+def _may_check_privileges(replica: Instance) -> bool:
+    channels = replica.channels if not dialect_of(replica).mariadb else ()
+    return any(channel.settings is None or channel.settings.privilege_checks_user for channel in channels)
+
+
+def _events_of(replica: Instance) -> set[tuple[str, str]]:
+    return {(event.database, event.name) for event in (replica.settings.idle_events if replica.settings else ())}

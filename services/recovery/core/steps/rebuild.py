@@ -1,0 +1,106 @@
+"""INVENTORY, PREPARE, EXPORT, COPY and COMPARE: the data of a server is replaced with a copy. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from services.recovery.core.hooks import HookPoint
+from services.recovery.core.inventory import Inventory
+from services.recovery.core.model.member import REPLACED, Role
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.steps.attach import ChannelCommand
+from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.steps.operations import AllowDonor, Clone, Operations, PersistReadOnly, SetReadOnly
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+class DataCommand(Command):
+    """A step whose duration grows with the data."""
+
+    shows_progress = True
+
+
+class InventoryCommand(DataCommand):
+    """List the tables of a donor."""
+
+    kind = StepKind.INVENTORY
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InventoryResult(StepResult):
+    """Result of INVENTORY."""
+
+    inventory: Inventory
+
+
+class PrepareCommand(ChannelCommand):
+    """Check that a server can be copied and attached, and install the plugins for that."""
+
+    kind = StepKind.PREPARE
+    hold = timedelta(seconds=30)
+
+
+class ExportCommand(DataCommand):
+    """Write the errant transactions of a server to files."""
+
+    kind = StepKind.EXPORT
+
+
+class CopyCommand(DataCommand):
+    """Replace all data of a server with that of the step's source: by a clone, or by the hook that `subject` names."""
+
+    kind = StepKind.COPY
+    hold = timedelta(seconds=30)
+
+    def begin(self, context: Context) -> Command:
+        if not self.step.subject:
+            return self
+        (call,) = context.hook_calls(HookPoint.REBUILD)
+        return CopyByHookCommand(self.step, self.recovery, self.instance, call=call)
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        primary = dry_run.server(self.successor)
+        dry_run.update(
+            replace(server, executed_gtid_set=primary.executed_gtid_set, mariadb_gtid_state=primary.mariadb_gtid_state)
+        )
+        return self.done(f"all its data is replaced with a copy of {self.step.source}")
+
+    @classmethod
+    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """The data may be gone from the intent on. A skipped copy has deleted nothing."""
+        if step.state in (StepState.RUNNING, StepState.DONE):
+            return Role.COPYING
+        if step.state is StepState.SKIPPED and recovery.begun_copy is None:
+            return before if before in REPLACED else Role.LEFT
+        return None
+
+
+@dataclass(frozen=True, kw_only=True)
+class CopyByHookCommand(CopyCommand, HookCommand):
+    """A copy that the `rebuild` hook makes."""
+
+
+def clone_operations(donor: InstanceKey) -> Operations:
+    """Return the operations of a clone. MySQL refuses it with `super_read_only`, and may restart writable after it."""
+    return AllowDonor(donor), PersistReadOnly(), SetReadOnly(True, administrators=False), Clone(donor)
+
+
+@dataclass(frozen=True, kw_only=True)
+class CompareCommand(DataCommand):
+    """Check the tables of a copy against those of the step's source.
+
+    Attributes:
+        donor: Its tables before the copy; None: a former leader has read them, so they are read again.
+    """
+
+    kind = StepKind.COMPARE
+
+    donor: Inventory | None = None
+
+    @classmethod
+    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        return Role.LEFT if step.state is StepState.DONE else Role.COPYING

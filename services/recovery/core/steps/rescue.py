@@ -1,0 +1,103 @@
+"""RESCUE and END_RESCUE: a replica fetches the last transactions of a dead primary from its agent. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields, replace
+from datetime import datetime, timedelta
+
+from services.recovery.core.agents import LogOffer, host_of, verification_of
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.positions import as_applied, channel_from, executed, read_from
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.operations import EndRescue, StartRescue
+from services.recovery.core.steps.sequences import stop_and_start
+from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, kw_only=True)
+class RescueCommand(Command):
+    """Let a replica fetch what only the files of the dead primary have, through a temporary channel.
+
+    Attributes:
+        lasting: The timeout restarts whenever the replica has received or applied a change.
+        offer: The response of the agent.
+    """
+
+    kind = StepKind.RESCUE
+    hold = timedelta(seconds=30)
+    phase = "rescue"
+    shows_progress = True
+
+    primary: Instance
+    timeout: timedelta
+    lasting: bool = False
+    offer: LogOffer | None = None
+
+    def ended(self, result: StepResult, now: datetime) -> Step:
+        step = super().ended(result, now)
+        sent_nothing = isinstance(result, RescueResult) and not (result.offer and result.offer.gtid_set)
+        return replace(step, operations=(), undo=()) if sent_nothing else step
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        reading = dry_run.update(as_applied(server, fetched=self.primary.executed_gtid_set))
+        return RescueResult(
+            self.step.number, StepState.DONE, reading=reading, offer=LogOffer("…"), logged=executed(reading)
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RescueResult(StepResult):
+    """Result of RESCUE.
+
+    Attributes:
+        offer: The response of the agent; None = there was none. Without transactions, the replica was not changed.
+        logged: These transactions, together with those that the replica had before.
+    """
+
+    offer: LogOffer | None = None
+    logged: GtidSet | None = None
+
+    @classmethod
+    def of(cls, result: StepResult, offer: LogOffer, logged: GtidSet) -> RescueResult:
+        return cls(**{field.name: getattr(result, field.name) for field in fields(result)}, offer=offer, logged=logged)
+
+
+def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
+    """Return the step in which a replica that has applied its relay log fetches the rest from the primary's agent.
+
+    Its own channel is stopped completely. If MariaDB only restarted the IO thread later, it would continue from the old
+    position, and apply the same transactions again.
+    """
+    source = read_from(replica, failed)
+    channel = channel_from(replica, source) or ReplicationChannel(source)
+    own = channel.settings or ChannelSettings()
+    settings = ChannelSettings(
+        retry_count=1,
+        tls_profile=verification_of(replica),
+        bind=own.bind,
+        network_namespace=own.network_namespace,
+        privilege_checks_user=own.privilege_checks_user,
+        require_row_format=own.require_row_format,
+        require_primary_key_check=own.require_primary_key_check,
+    )
+    stop, _ = stop_and_start(replica, channel)
+    operations = (EndRescue(), stop, StartRescue(host_of(replica, failed), settings))
+    return step_on(replica, StepKind.RESCUE, operations, reversible=True)
+
+
+class EndRescueCommand(Command):
+    """Remove the temporary channel."""
+
+    kind = StepKind.END_RESCUE
+    hold = timedelta(seconds=30)
+    phase = "rescue"
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        return self.done(reading=server)
+
+
+def end_rescue_step(replica: Instance) -> Step:
+    return step_on(replica, StepKind.END_RESCUE, (EndRescue(),))

@@ -1,0 +1,16 @@
+"""UPSTREAM: channels from outside the cluster. Pure; `procedures/upstream.py` plans them."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.steps.command import Command
+
+
+class UpstreamCommand(Command):
+    """Create, start, stop or remove such channels; the step's `purpose` says which."""
+
+    kind = StepKind.UPSTREAM
+    hold = timedelta(seconds=30)
+    is_guarded = False  # The upstream sends the content of a relay log again.

@@ -1,0 +1,33 @@
+"""VERIFY: servers are read again, and compared with the plan. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, kw_only=True)
+class VerifyCommand(Command):
+    """Read servers again. The command's instance is the primary, and must be writable.
+
+    Attributes:
+        followers: Replicas that should replicate from it or from their own source, as last read.
+        former: An old primary without a source, which must have no errant transactions.
+    """
+
+    kind = StepKind.VERIFY
+    needs_intent = False
+
+    followers: tuple[Instance, ...] = ()
+    former: Instance | None = None
+
+    def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        return self.done(reading=server)
+
+
+def verify_step(primary: InstanceKey | None) -> Step:
+    return Step(0, StepKind.VERIFY, primary)

@@ -1,0 +1,114 @@
+"""Waits for the long writes of a healthy primary, and blocks all others. Runs in a thread, under the lease.
+
+`client_drain.py` ends the sessions of applications, and `privileged_clients.py` explains the lock on MariaDB.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.model.errors import GivenUp
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.block import BlockResult
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import (
+    KillSessions,
+    RefuseAllWrites,
+    SetReadLock,
+    WaitForClients,
+    WaitForLongWrites,
+)
+from services.recovery.execute.catch_up import why_behind
+from services.recovery.execute.client_drain import await_long_writes, close_sessions, costly_write, drain_clients
+from services.recovery.execute.fence import force_read_only
+from services.recovery.execute.privileged_clients import note_privileged_clients
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, OpenWrite
+from services.recovery.execute.work import AnyWork
+from services.shared.mysql.errors import StatementFailed
+from services.shared.runtime.clock import monotonic_s
+
+_LAST_CHECK: Final = timedelta(seconds=2)
+"""Longest wait for the target to keep up again right before writes are blocked; covered by the hold of BLOCK."""
+
+
+def await_writes(work: AnyWork) -> StepResult:
+    """Wait until a primary has no long write."""
+    (wait,) = work.command.step.operations_of(WaitForLongWrites)
+    obstacle = await_long_writes(work, wait)
+    return work.failed(_left_alone(work, obstacle)) if obstacle else work.done(wait.goal)
+
+
+def _left_alone(work: AnyWork, write: OpenWrite) -> str:
+    options = work.command.recovery.options or RecoveryOptions()
+    if options.kill_long_writes:
+        return f"{write}, and its rollback takes too long"
+    remedy = "repeat this when it has ended" if options.wait_for_writes else "wait for it with `--wait-for-writes 5m`"
+    return f"{write}, and was left alone: {remedy}, or kill it"
+
+
+def block(work: AnyWork) -> StepResult:
+    """Drain the clients of a primary, and make it read-only. Sessions that block this for too long are killed.
+
+    A commit that waits for an acknowledgement blocks it too, and is released last: see `force_read_only`.
+    """
+    state = work.read()
+    mariadb = work.session.dialect.mariadb
+    if state.read_only and state.super_read_only and not mariadb:
+        outcome = "it was already read-only"
+        return BlockResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
+    behind = "" if state.read_only else _why_not_yet(work)
+    if behind:
+        return StepResult(work.number, StepState.SKIPPED, behind)
+    work.session.take(work.guard)
+    note_privileged_clients(work)
+    waits = () if state.read_only else work.command.step.operations_of(WaitForClients)
+    try:
+        drained = [drain_clients(work, wait.timeout) for wait in waits]
+    except GivenUp as given_up:
+        return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
+    if not state.read_only and (obstacle := _write_at_block(work)):
+        return StepResult(work.number, StepState.SKIPPED, _left_alone(work, obstacle))
+    began = monotonic_s()
+    if mariadb:
+        _block_every_account(work)
+        outcome = "read-only for every account; application sessions were closed"
+    else:
+        closed = close_sessions(work) if work.command.step.operations_of(KillSessions) else 0
+        outcome = f"read-only; application sessions closed: {closed + force_read_only(work, work.limits.block_wait)}"
+    position = work.read().executed_gtid_set
+    since = timedelta(seconds=monotonic_s() - began)
+    return BlockResult(work.number, StepState.DONE, "; ".join((*drained, outcome)), gtid_set=position, since=since)
+
+
+def _block_every_account(work: AnyWork) -> None:
+    """Wait for running commits, then kill all application sessions, and hold the lock from then on."""
+    work.limit_lock_waits(work.limits.block_wait)
+    progress_deadline = work.limits.block_wait + timedelta(seconds=1)
+    try:
+        work.send(SetReadLock(True), progress_deadline)
+    except StatementFailed as error:
+        if error.number != LOCK_WAIT_TIMEOUT:
+            raise  # Otherwise the next statements kill a session that blocks it.
+    for operation in (*work.command.step.operations_of(RefuseAllWrites), SetReadLock(True)):
+        work.send(operation, progress_deadline)
+
+
+def _write_at_block(work: AnyWork) -> OpenWrite | None:
+    """Return a long write that has begun since the wait for such writes; before a shutdown, it is killed too."""
+    obstacle, options = costly_write(work.session.open_writes()), work.command.recovery.options
+    if obstacle is None or options is None or not options.kill_long_writes:
+        return obstacle
+    return await_long_writes(work, WaitForLongWrites(kills=True, timeout=work.limits.write_block))
+
+
+def _why_not_yet(work: AnyWork) -> str:
+    """Return why blocking writes now would take too long for applications; empty if it would not.
+
+    The target kept up a moment ago; since then a channel was configured and an intent written.
+    """
+    try:
+        return why_behind(work, work.session, work.reader(work.command.successor), _LAST_CHECK)
+    except GivenUp as given_up:
+        return f"stopped waiting: {given_up}"

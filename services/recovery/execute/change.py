@@ -1,0 +1,42 @@
+"""Runs a step of a requested topology change, or its rollback. Runs in a thread, under the lease."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import ExpectSource, Wait, WaitForClients, channel_named
+from services.recovery.execute.client_drain import drain_readers
+from services.recovery.execute.interpreter import interpret
+from services.recovery.execute.work import AnyWork, StepFailed, describe
+from services.shared.mysql.errors import ConnectionLost, ServerTimeout
+
+
+def change(work: AnyWork) -> StepResult:
+    """Run the operations of a step, or of its rollback, in order."""
+    step, before = work.command.step, work.session.read_settings(work.read())
+    for wait in step.operations_of(WaitForClients):
+        return work.done(drain_readers(work, wait.timeout))
+    for expected in step.operations_of(ExpectSource):
+        channel = channel_named(before, expected.channel)
+        if channel is None or channel.source not in (expected.source, step.source):
+            now = "no server" if channel is None else channel.source
+            problem = (
+                f"it now replicates from {now}, not from {expected.source} as when this was planned; plan it again"
+            )
+            return work.failed(problem, step.operations)
+        if channel.source != expected.source and channel.replicating:
+            return work.done(f"it already replicated from {step.source}")
+    try:
+        interpret(work, step.operations, before)
+    except StepFailed:
+        work.session.close()  # It may be inside a transaction, and a rollback would use it too.
+        raise
+    except (ServerTimeout, ConnectionLost) as lost:
+        if step.repeatable or lost.endpoint != str(work.session.key):
+            raise
+        return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
+    if waits := step.operations_of(Wait):
+        return work.done(waits[-1].goal)
+    return work.done("nothing was changed" if step.kind is StepKind.UNDO else step.purpose)

@@ -1,0 +1,84 @@
+"""Reads and corrects the replication channel of a server, for several steps. Runs in a thread."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from services.recovery.core.positions import applied_all, channel_from, executed, missing
+from services.recovery.core.replicate_from import UNKNOWN_HOST, endpoint_for
+from services.recovery.core.steps import sequences
+from services.recovery.core.steps.operations import ChangeSource, StartReplica
+from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import AnyWork
+from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_FATAL: Final = 13117
+"""The IO thread stops permanently: it has no account, or the GTID modes do not match."""
+
+
+def receives(replica: Instance, source: InstanceKey) -> bool:
+    channel = channel_from(replica, source)
+    return channel is not None and channel.io_state is not ThreadState.OFF
+
+
+def has_executed(replica: Instance, position: str) -> bool:
+    wanted, applied = executed(replace(replica, executed_gtid_set=position)), executed(replica)
+    return wanted is not None and applied is not None and not missing(wanted, applied)
+
+
+def why_not_applying(state: Instance, source: InstanceKey) -> str:
+    channel = channel_from(state, source)
+    if channel is None:
+        return "its channel no longer exists"
+    if channel.sql_state is ThreadState.ON:
+        return ""
+    return f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}" if channel.sql_errno else ""
+
+
+def thread_errors(channel: ReplicationChannel | None) -> str:
+    """Return why a channel does not replicate, from the state of its threads."""
+    if channel is None:
+        return "the channel no longer exists"
+    errors = [f"{errno} {text}" for errno, text in
+              ((channel.io_errno, channel.io_error), (channel.sql_errno, channel.sql_error)) if errno]  # fmt: skip
+    if channel.io_errno == _FATAL and "username" in channel.io_error:
+        errors.append(
+            "the replica has no stored replication account, and recovery has none configured: "
+            "set mysql.replication_user"
+        )
+    return "; ".join(errors) or f"IO thread {channel.io_state.value}, SQL thread {channel.sql_state.value}"
+
+
+def when_applied(work: AnyWork, source: InstanceKey) -> Instance:
+    """Return a replica that no longer receives, after it has applied everything or its applier has stopped."""
+    state = work.instance
+    for _ in polls(work.limits.freeze):
+        work.guard.wait_on()
+        state = work.read()
+        channel = channel_from(state, source)
+        applies = channel is not None and channel.sql_state is ThreadState.ON
+        if applied_all(state, source) or not applies:
+            break
+    return state
+
+
+def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> StartReplica | None:
+    """Give the address of its source to a channel that cannot resolve the name; return the start that must follow.
+
+    Returns:
+        None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
+    """
+    channel = channel_from(state, source)
+    if channel is None or channel.io_errno != UNKNOWN_HOST or not applied_all(state, source):
+        return None
+    state = work.session.read_settings(state)
+    channel, address = channel_from(state, source), endpoint_for(state, source, work.session.servers())
+    if channel is None or address in (source, channel.endpoint):
+        return None
+    stop, start = sequences.stop_and_start(state, channel)
+    position = None if channel.gtid_positioning else channel.executed_position
+    work.send_all((stop, ChangeSource.of(channel, address, position)), (start,))
+    return start

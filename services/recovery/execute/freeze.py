@@ -1,0 +1,119 @@
+"""Stops a replica from receiving. Runs in a thread, under the lease.
+
+If the source has vanished, the IO thread is connecting. It then stops after 2 s (MySQL 9.7, MariaDB 10.11) or 5 s
+(MariaDB 11.8 with semi-synchronous replication). It receives nothing after the stop request, so a freeze does not wait
+for its end. A replica that already has another source than the failed primary needs no freeze.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core.model.step import StepState
+from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log
+from services.recovery.execute.channels import receives, why_not_applying
+from services.recovery.execute.session import Ahead
+from services.recovery.execute.waiting import polls
+from services.recovery.execute.work import AnyWork, StepFailed, Work
+from services.shared.mysql.gtid import GtidSet, abbreviated
+from services.shared.runtime.clock import monotonic_s, sleep
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_STOPS: Final = 2
+"""Attempts to stop an IO thread: an operator or a script may start it at the same moment."""
+_QUIET_S: Final = 0.1
+"""A stopping IO thread that has received nothing for this long will receive nothing more: it checks for the stop
+request after each event.
+"""
+
+
+def freeze(work: Work[FreezeCommand]) -> StepResult:
+    """Stop a replica from receiving, and read its GTID set or position."""
+    source, before = work.command.source, None if work.command.current else work.read()
+    if before is not None and channel_from(before, source) is None:
+        # It was re-pointed since discovery read it. Frozen, it would stay behind, because no later step includes it.
+        outcome = f"left unchanged: it now replicates from {', '.join(map(str, before.sources)) or 'no server'}"
+        return StepResult(work.number, StepState.SKIPPED, outcome, reading=before)
+    if by_position(work.instance, source):
+        return _freeze_by_position(work, source)
+    # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
+    # thread of a replica that does not replicate is stopped only when the promotion is next.
+    if work.session.dialect.mariadb and work.command.recovery.successor is None:
+        state = before or work.read()
+        channel = channel_from(state, source)
+        if channel and receives(state, source) and not channel.replicating and not applied_all(state, source):
+            return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
+    state = _stopped(work)
+    return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
+
+
+def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey) -> StepResult:
+    state = _without_partial_transaction(work, _stopped(work), source)
+    place = received_position(state, source)
+    shown = "an unknown position" if place is None else f"{place.file}:{place.position}"
+    return work.done(f"received up to {shown}{_still(state, source)}", reading=state)
+
+
+def _stopped(work: Work[FreezeCommand]) -> Instance:
+    """Stop the IO thread of a replica; return the replica at rest.
+
+    A server that completes the statement and still reports a running thread is no working replica: its position means
+    nothing, and it would not obey a promotion either.
+    """
+    source = work.command.source
+    (stop,) = work.command.step.operations
+    for _ in range(_STOPS):
+        sender = work.session.connection_id
+        with work.attempt(stop):
+            ended = work.send_or_leave(stop, then_read=(Ahead.SERVER,))
+        state = _at_rest(work, source)
+        # A statement without an answer may never have reached the server.
+        if not receives(state, source) or (not ended and any(client.id == sender for client in work.clients())):
+            return state
+    raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
+
+
+def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
+    """Return a stopping replica once its received position no longer changes."""
+    state = work.read()
+    deadline = monotonic_s() + work.limits.freeze.total_seconds()
+    while receives(state, source) and monotonic_s() < deadline:
+        sleep(_QUIET_S)
+        before, state = state, work.read()
+        if _place(before, source) == _place(state, source):
+            break
+    return state
+
+
+def _place(state: Instance, source: InstanceKey) -> tuple[object, ...]:
+    channel = channel_from(state, source)
+    return () if channel is None else (channel.received_gtid_set, channel.read_position)
+
+
+def _still(state: Instance, source: InstanceKey) -> str:
+    return "; its IO thread is stopping" if receives(state, source) else ""
+
+
+def _shown(gtids: GtidSet | None) -> str:
+    if gtids is None:
+        return "an unknown set"
+    return abbreviated(str(gtids)) or "nothing"
+
+
+def _without_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:
+    """Return a replica without its half-received transaction, if this can be determined soon.
+
+    Other replicas received another part of it; compared by position, they would seem to be ahead or behind. It can be
+    determined only after the IO thread has stopped.
+    """
+    within = work.limits.stopping if receives(state, source) else work.limits.freeze
+    for _ in polls(within):
+        state = trim_relay_log(work, state, source)
+        if not may_have_partial_transaction(work, state, source) or why_not_applying(state, source):
+            break
+        state = work.read()
+    return state

@@ -1,0 +1,33 @@
+"""Connects a server to the target of a switchover. Runs in a thread, under the lease."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from services.recovery.core.model.step import StepState
+from services.recovery.core.positions import channel_from
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.log_in import is_visit
+from services.recovery.core.steps.operations import WaitForTransactions
+from services.recovery.execute.interpreter import interpret
+from services.recovery.execute.work import AnyWork, StepFailed
+
+
+def log_in(work: AnyWork) -> StepResult:
+    """Connect a server to the target. A replica whose applier is held up is skipped: it could not be stopped."""
+    operations, before = work.command.step.operations, work.session.read_settings(work.read())
+    try:
+        interpret(work, work.command.step.operations_of(WaitForTransactions), before)
+    except StepFailed:
+        return StepResult(work.number, StepState.SKIPPED, "its applier lags, or waits for a lock")
+    try:
+        interpret(work, tuple(change for change in operations if not isinstance(change, WaitForTransactions)), before)
+    except StepFailed as failed:
+        if is_visit(work.command.step, work.command.recovery.failed):
+            with suppress(StepFailed):  # Commits wait for this replica. The rollback repeats its return.
+                interpret(work, work.command.step.undo, work.session.read_settings(work.read()))
+        return work.failed(failed.error, reading=work.read())
+    state, successor = work.read(), work.command.successor
+    channel = channel_from(state, successor)
+    at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""
+    return work.done(f"has logged in to {successor}{at}", state)

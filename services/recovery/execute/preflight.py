@@ -1,0 +1,54 @@
+"""Checks the requirements of a switchover on a server. Runs in a thread."""
+
+from __future__ import annotations
+
+from services.recovery.core.model.step import StepState
+from services.recovery.core.positions import channel_from
+from services.recovery.core.safety.loss import unbound_warning
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.preflight import PreflightResult
+from services.recovery.execute.privileged_clients import note_privileged_clients
+from services.recovery.execute.work import AnyWork
+from services.shared.mysql.auth_plugins import missing_plugins, plugin_remedy
+from services.shared.topology.instance import Instance
+
+
+def preflight(work: AnyWork) -> StepResult:
+    """Check the requirements of a switchover on a server, or read its configuration; changes nothing."""
+    if work.command.recovery.kind.reconciles:
+        return work.done("read", reading=work.session.read_configuration(work.read()))
+    state = work.session.read_semi_sync(work.session.read_settings(work.read()))
+    if lacking := work.session.missing_privileges():
+        return work.failed(f"primacy's account lacks {', '.join(lacking)} there: grant it", reading=state)
+    if state.key == work.command.recovery.failed:
+        return _preflight_primary(work, state)
+    channel = channel_from(state, work.command.recovery.failed)
+    has_account = channel is not None and work.session.replication_account(channel.name) is not None
+    refused = _refused_logins(work, state)
+    outcome = refused or "ready"
+    return PreflightResult(
+        work.number, StepState.DONE, outcome, reading=state, has_account=has_account, refused_logins=refused
+    )
+
+
+def _refused_logins(work: AnyWork, replica: Instance) -> str:
+    """Return the accounts whose plugin a replica lacks. Without their passwords, no login of theirs can be tried."""
+    own = work.session.auth_plugins()
+    if all(plugin.active for plugin in own):
+        return ""
+    with work.reader(work.command.recovery.failed) as primary:
+        missing = missing_plugins(own, primary.auth_plugins())
+    return "; ".join(
+        f"{plugin.named_accounts} cannot log in there, because {plugin.name} is not active:"
+        f" {plugin_remedy(plugin.name, replica.version_numbers)}"
+        for plugin in missing
+    )
+
+
+def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
+    note_privileged_clients(work)
+    warning = unbound_warning(state.key, work.session.earlier_clients)
+    count = work.session.prepared_count()  # A read-only server still commits them.
+    prepared = f"warning: end its prepared XA transactions ({count}) on the new primary; here, a commit would be lost"
+    outcome = "; ".join(filter(None, ("is writable", warning, prepared if count else "")))
+    return work.done(outcome, reading=state)

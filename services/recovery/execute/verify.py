@@ -1,0 +1,69 @@
+"""Reads servers again, and compares them with the plan. Runs in the event loop, and reads all at the same time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.positions import channel_from
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.repoint import ErrantResult
+from services.recovery.core.steps.verify import VerifyCommand
+from services.recovery.execute.channels import thread_errors
+from services.shared.mysql.extra_transactions import extra_of
+from services.shared.topology.instance import Instance
+
+_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
+"""Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
+
+Read = Callable[[Instance], Awaitable[Instance]]
+
+
+async def verify(
+    command: VerifyCommand, read: Read, why_no_commits: Callable[[Instance], Awaitable[str]]
+) -> StepResult:
+    """Return whether the primary takes writes, and whether the other servers replicate from their sources."""
+    affected = (*((command.instance,) if command.instance is not None else ()), *command.followers)
+    states = await asyncio.gather(*map(read, affected))
+    differences = [
+        _what_differs(state, command) if state.reading.last_check_valid else f"{state.key}: {state.reading.error}"
+        for state in states
+    ]
+    primary, must_commit = command.instance, command.recovery.kind not in _ABOUT_ANOTHER_SERVER
+    if primary is not None and must_commit and not differences[0] and (problem := await why_no_commits(primary)):
+        differences.append(f"applications cannot commit on {primary.key}: {problem}")
+    former = command.former
+    errant = "" if former is None else _errant(await read(former), states[0])
+    if former is not None and errant:
+        differences.append(f"{former.key} has {errant}, which {states[0].key} lacks")
+    number, differing = command.step.number, "; ".join(filter(None, differences))
+    reading = states[0] if primary is not None and states[0].reading.last_check_valid else None
+    if errant:
+        return ErrantResult(number, StepState.FAILED, error=differing, reading=reading, errant=errant)
+    if differing:
+        return StepResult(number, StepState.FAILED, error=differing, reading=reading)
+    return command.done("every server is in the expected state", reading)
+
+
+def _errant(former: Instance, primary: Instance) -> str:
+    """Return the errant transactions of an old primary that is read-only; empty if they are not known."""
+    known = former.reading.last_check_valid and primary.reading.last_check_valid
+    return str(extra_of(former, primary) or "") if known else ""
+
+
+def _what_differs(state: Instance, command: VerifyCommand) -> str:
+    """Return how a server differs from the expected state: a writable new primary, and replicas with their sources."""
+    source = command.recovery.source_after(state.key)
+    if command.instance is not None and state.key == command.instance.key:
+        alone = all(channel.source == source for channel in state.channels)  # Only a co-primary has one.
+        return (
+            ""
+            if state.read_only is False and (alone or command.recovery.kind.attaches)
+            else f"{state.key} is not writable as a primary"
+        )
+    channel = channel_from(state, source) if source is not None else None
+    if channel is not None and channel.replicating:
+        return ""
+    return f"{state.key} does not replicate: {thread_errors(channel)}"

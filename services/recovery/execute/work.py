@@ -1,0 +1,334 @@
+"""What a step works with on one server; runs in a thread. Every step checks the server first, and does what is left.
+
+The session checks the lease before every changing statement; waiting and reading need no lease, but end if it is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Final, Generic, TypeVar
+
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.step import StepState
+from services.recovery.core.replicate_from import endpoint_for
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.operations import (
+    AdmitWrites,
+    ChangeSource,
+    ConnectUpstream,
+    EndRescue,
+    KeepReadLock,
+    KillSessions,
+    Operation,
+    Operations,
+    PersistOptions,
+    RefuseAllWrites,
+    ResetReplica,
+    SetReadLock,
+    SetSemiSync,
+    StartReplica,
+    StartRescue,
+    StopReplica,
+    Threads,
+    sql_of,
+)
+from services.recovery.execute.accounts import Credentials
+from services.recovery.execute.adapter import Adapter
+from services.recovery.execute.session import Ahead, Client, Session
+from services.recovery.execute.settings import ExecutorSettings, StepLimits
+from services.recovery.execute.waiting import polls
+from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
+from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_SHORT_LOCK_WAIT: Final = timedelta(seconds=1)
+
+
+class StillStopping(StatementFailed):
+    """Replication has not stopped in time; the server still completes the statement."""
+
+
+class StepFailed(Exception):
+    """A step cannot be completed, because the server refused a statement or is in another state than expected.
+
+    Attributes:
+        remaining: The operations that were not completed, first the refused one.
+        refusal: The error of the server, if there was one.
+    """
+
+    def __init__(self, error: str, remaining: Iterable[Operation] = (), refusal: MysqlError | None = None) -> None:
+        super().__init__(error)
+        self.error = error
+        self.remaining = tuple(remaining)
+        self.refusal = refusal
+
+
+CommandT_co = TypeVar("CommandT_co", bound=Command, covariant=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Work(Generic[CommandT_co]):
+    """One command on one server, with what it needs."""
+
+    command: CommandT_co
+    session: Session
+    guard: LeaseGuard
+    settings: ExecutorSettings
+    adapter: Adapter
+
+    @property
+    def limits(self) -> StepLimits:
+        return self.settings.limits
+
+    @property
+    def credentials(self) -> Credentials:
+        return self.settings.credentials
+
+    @property
+    def instance(self) -> Instance:
+        """The server as last seen, with the version from the session's handshake: it may have been upgraded since."""
+        assert self.command.instance is not None
+        dialect = self.session.dialect
+        return replace(self.command.instance, flavor=dialect.flavor, version=dialect.version_text)
+
+    def read(self) -> Instance:
+        state = self.session.read_server(self.instance)
+        self.session.keeps_clients_out = bool(state.read_only and state.tx_read_only and state.sources)
+        return state
+
+    def reader(self, key: InstanceKey) -> Session:
+        """Return a session, not open, that reads another server and waits for it as long as for this one."""
+        return self.adapter.session(key, retry=self.session.retry)
+
+    def companion(self) -> Session:
+        """Return a second session, not open, that acts under the lock of the first one while that one waits."""
+        return self.adapter.session(self.session.key, self.session.token).act_for(self.session)
+
+    def clients(self) -> list[Client]:
+        return self.session.clients(stalled=self.instance.stalled)
+
+    @contextmanager
+    def pending(
+        self, operation: Operation, bound: timedelta, within: timedelta, password: str | None = None, grace_s: float = 0
+    ) -> Iterator[Future[None]]:
+        """Send an operation from another thread; abort its session if it outlasts the block by more than a grace."""
+        thread = self.adapter.threads("pending", 1)
+        pending = thread.submit(self.session.send, operation, self.guard, bound, within, password)
+        try:
+            yield pending
+        finally:
+            if not self.adapter.wait(pending, grace_s):
+                self.session.abort()
+                self.adapter.wait(pending, None)
+            thread.shutdown(wait=False)
+
+    def remember_account(self, channel: str) -> None:
+        """Keep the stored account of a channel that is about to be deleted, if primacy's account can read it."""
+        if (account := self.session.stored_account(channel)) is not None:
+            self.credentials.promoted[self.command.recovery.cluster_id] = account
+
+    def planned(self, state: Instance) -> Operations:
+        """Return the operations of the step for a server as it is now: see `ChangeSource.keeping`."""
+        return tuple(
+            operation.keeping(state) if isinstance(operation, ChangeSource) else operation
+            for operation in self.command.step.operations
+        )
+
+    def sql(self, *operations: Operation) -> tuple[str, ...]:
+        return sql_of(operations, self.session.dialect)
+
+    def send(
+        self,
+        operation: Operation,
+        bound: timedelta | None = None,
+        password: str | None = None,
+        then_read: Sequence[Ahead] = (),
+    ) -> None:
+        """Send one operation under the lease.
+
+        Args:
+            bound: Longest time for each of its statements.
+            password: Replaces the mask in its statements.
+            then_read: Readings that the caller needs next.
+
+        Raises:
+            LeaseLost, MysqlError: See `Session.send`.
+        """
+        if isinstance(operation, ChangeSource) and not isinstance(operation, ConnectUpstream):
+            operation = operation.via(self.endpoint_of(operation.config.source))
+            then_read = (*then_read, Ahead.START_ACCOUNT, Ahead.LOCK_OUT)
+        if isinstance(operation, SetReadLock):
+            self.session.has_state = True
+        match operation:
+            case KillSessions():
+                end_application_sessions(self)
+            case KeepReadLock():
+                keep_read_lock(self)
+            case EndRescue():
+                if self.session.rescue_channel() is not None:
+                    self.send(StopReplica(channel=RESCUE_CHANNEL))
+                    self.send(ResetReplica(RESCUE_CHANNEL))
+            case StopReplica() | StartReplica():
+                if not self.send_or_leave(operation, self.limits.stopping, then_read):
+                    raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
+            case SetSemiSync(source=True, waits_without_replicas=True):
+                self.session.send(operation, self.guard, self.limits.semi_sync, then_read=(Ahead.SEMI_SYNC, *then_read))
+                # After a fallback, no commit waits until a replica has caught up, or the source side is enabled anew.
+                if self.session.read_semi_sync(self.instance).semi_sync.source_status is False:
+                    self.send(SetSemiSync(source=False))
+                    self.send(SetSemiSync(source=True))
+            case SetSemiSync() | PersistOptions():
+                self.session.send(operation, self.guard, bound or self.limits.semi_sync, then_read=then_read)
+            case _:
+                bound = bound or self.limits.statement
+                if operation.enables_writes or isinstance(operation, StartRescue):
+                    self.admit(bound)
+                self.session.send(operation, self.guard, bound, password=password, then_read=then_read)
+
+    def endpoint_of(self, source: InstanceKey) -> InstanceKey:
+        """Return the endpoint at which this server is to connect to another one."""
+        return endpoint_for(self.instance, source, self.session.servers())
+
+    def send_or_leave(
+        self, operation: Operation, within: timedelta | None = None, then_read: Sequence[Ahead] = ()
+    ) -> bool:
+        """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
+        starts_applier = isinstance(operation, StartReplica) and Threads.SQL in operation.threads
+        within = within or self.limits.stop
+        with self._admitting_applier() if starts_applier and self.session.dialect.mariadb else nullcontext():
+            return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within, then_read)
+
+    @contextmanager
+    def _admitting_applier(self) -> Iterator[None]:
+        """Lift `tx_read_only` for an applier that starts in a block; a replica that had it gets it again afterwards.
+
+        The global read lock keeps privileged clients from writing meanwhile, unless a long query delays it.
+        """
+        bound = self.limits.stopping
+        if not self.session.keeps_clients_out:
+            self.admit(bound)
+            yield
+            return
+        self.limit_lock_waits(_SHORT_LOCK_WAIT)
+        with suppress(StatementFailed, PrivilegeMissing):
+            self.send(SetReadLock(True), bound)
+        self.admit(bound)
+        try:
+            yield
+        finally:
+            if self.session.is_open:
+                self.send(RefuseAllWrites(administrators=self.instance.super_read_only, replicates=True), bound)
+                self.send(SetReadLock(False), bound)
+                self.session.keeps_clients_out = True
+
+    def admit(self, bound: timedelta) -> None:
+        """Send `AdmitWrites` to a MariaDB server, unless it is known to be needless."""
+        if self.session.dialect.mariadb:
+            if not self.session.is_known_to_admit():
+                self.session.send(AdmitWrites(), self.guard, bound)
+            self.session.keeps_clients_out = False
+
+    def limit_lock_waits(self, timeout: timedelta) -> None:
+        """Set how long statements wait for a lock, in whole seconds: a waiting one may block every commit."""
+        self.session.limit_lock_waits(timeout)
+        self.session.has_state = True
+
+    @property
+    def number(self) -> int:
+        return self.command.step.number
+
+    def done(self, outcome: str, reading: Instance | None = None, remaining: Sequence[str] = ()) -> StepResult:
+        """Return a successful result; steps with more data have their own result type."""
+        return StepResult(self.number, StepState.DONE, outcome, reading=reading, remaining=tuple(remaining))
+
+    def failed(self, error: str, remaining: Sequence[Operation] = (), reading: Instance | None = None) -> StepResult:
+        return StepResult(self.number, StepState.FAILED, error=error, remaining=self.sql(*remaining), reading=reading)
+
+    def later(self, failed: StepFailed) -> StepResult:
+        """Return the result that postpones the step if replication has not stopped yet; otherwise raise the error."""
+        if not isinstance(failed.refusal, StillStopping):
+            raise failed
+        return StepResult(self.number, StepState.SKIPPED, failed.refusal.problem)
+
+    def send_all(
+        self,
+        operations: Sequence[Operation],
+        then: Iterable[Operation] = (),
+        password: str | None = None,
+        then_read: Sequence[Ahead] = (),
+    ) -> None:
+        """Send operations in order.
+
+        Args:
+            then: Those that the caller sends afterwards.
+            then_read: Readings that the caller needs after the last one.
+
+        Raises:
+            StepFailed: One was refused.
+            LeaseLost, MysqlError: See `Session.send`.
+        """
+        for index, operation in enumerate(operations):
+            with self.attempt(*operations[index:], *then):
+                self.send(operation, password=password, then_read=then_read if index == len(operations) - 1 else ())
+
+    @contextmanager
+    def attempt(self, operation: Operation, *then: Operation) -> Iterator[None]:
+        """Turn a refusal by the server into `StepFailed`, with this operation and the following ones as remaining."""
+        try:
+            yield
+        except (StatementFailed, PrivilegeMissing) as error:
+            raise StepFailed(
+                f"{'; '.join(self.sql(operation))}: {describe(error)}", (operation, *then), error
+            ) from None
+
+
+AnyWork = Work[Command]
+
+
+def end_application_sessions(work: AnyWork) -> int:
+    return sum(work.session.kill(client.id, work.guard) for client in application_sessions(work))
+
+
+def keep_read_lock(work: AnyWork) -> bool:
+    """Send `KeepReadLock` unless it is in effect; return whether it is.
+
+    Without SUPER or a further connection it is not. A fence is then judged by the position of the server. An applier
+    is stopped first, since one that waits for the lock could no longer be stopped.
+    """
+    bound, state = work.limits.fence_statement, work.read()
+    if not state.tx_read_only:
+        return False
+    if is_applying(state):
+        work.session.send_or_leave(StopReplica(Threads.SQL), work.guard, bound, work.limits.stop)
+    if work.session.lock_keeper() is not None:
+        end_application_sessions(work)  # Any client may take the name of the keeper's lock.
+        if work.session.lock_keeper() is not None:
+            return True
+    work.session.take(work.guard)
+    with suppress(MysqlError), work.companion() as keeper:
+        keeper.leave(KeepReadLock(), work.guard, bound)
+        for attempt, _ in enumerate(polls(bound)):
+            if work.session.lock_keeper() == keeper.connection_id:
+                return True
+            if attempt:  # New writes queue behind the request; a commit before it may wait for a replica.
+                end_application_sessions(work)
+    return False
+
+
+def is_applying(instance: Instance) -> bool:
+    return any(channel.sql_state is ThreadState.ON for channel in (*instance.channels, *instance.upstreams))
+
+
+def application_sessions(work: AnyWork) -> list[Client]:
+    return [client for client in work.clients() if client.is_application]
+
+
+def describe(error: MysqlError) -> str:
+    """Return the text of a server's error without the endpoint, which the step already has."""
+    return f"{error.problem} ({error.number})" if error.number else error.problem
