@@ -85,13 +85,7 @@ from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
 from services.recovery.execute.upstream import change_upstreams
 from services.recovery.execute.verify import verify
-from services.recovery.execute.waiting import (
-    NoAnswer,
-    RetryPolicy,
-    TimeLimit,
-    is_back_before,
-    is_transient,
-)
+from services.recovery.execute.waiting import NoAnswer, RetryPolicy, TimeLimit, is_back_before, is_transient
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.recovery.ports import LockOut

@@ -59,7 +59,7 @@ def test_dead_primary_is_replaced_by_the_replica_that_received_most() -> None:
     assert fleet.writable() == ["a"]
     assert fleet.published == [key("a")]
     assert {fleet.servers[key(name)].sources for name in "bc"} == {(key("a"),)}
-    assert kinds(finished) == ["freeze a", "freeze b", "freeze c", "choose a", "drain a", "promote a", "publish a",
+    assert kinds(finished) == ["freeze a", "freeze b", "freeze c", "choose a", "apply a", "promote a", "publish a",
                                "repoint b", "repoint c", "verify a"]  # fmt: skip
     assert kinds(finished, StepState.FAILED) == ["fence p"]
     assert [timing.phase for timing in finished.phases] == ["plan", "apply", "promote", "publish", "repoint"]
@@ -232,7 +232,7 @@ def test_preferred_replica_catches_up_and_is_promoted() -> None:
     assert fleet.writable() == ["c"]
     assert fleet.servers[key("c")].executed_gtid_set == gtids(110)
     assert [each for each in kinds(finished) if "freeze" not in each] == [
-        "choose c", "drain a", "catch_up c", "promote c", "publish c", "repoint a", "repoint b", "verify c",
+        "choose c", "apply a", "catch_up c", "promote c", "publish c", "repoint a", "repoint b", "verify c",
     ]  # fmt: skip
 
 

@@ -22,9 +22,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.durability import remembered_channel
-from services.recovery.core.hooks import (
-    HookPoint,
-)
+from services.recovery.core.hooks import HookPoint
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery

@@ -21,14 +21,7 @@ from services.recovery.core.agents import why_cannot_fetch
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import Veto, loss_veto, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_in_relay_log, outcome
-from services.recovery.core.model.plan import (
-    CandidateVerdict,
-    Loss,
-    Plan,
-    PlanRefusal,
-    PromotionCandidate,
-    Refusal,
-)
+from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.positions import (
     Held,

@@ -26,10 +26,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.configure import waits_for
 from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_step, visit_step
-from services.recovery.core.steps.operations import (
-    ReleaseCommits,
-    dialect_of,
-)
+from services.recovery.core.steps.operations import ReleaseCommits, dialect_of
 from services.shared.topology.instance import Instance
 
 
