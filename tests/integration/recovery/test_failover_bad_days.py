@@ -358,9 +358,9 @@ async def test_candidate_whose_disk_is_full_gives_way_to_one_that_received_as_mu
                 told = finished, finished.error
                 assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), told
                 assert finished.lost_replicas == (key_of(r1),)
-                drain = next(step for step in finished.steps if step.kind is StepKind.APPLY)
-                assert (drain.instance, drain.state) == (key_of(r1), StepState.FAILED)
-                assert "still to apply" in drain.error
+                applying = next(step for step in finished.steps if step.kind is StepKind.APPLY)
+                assert (applying.instance, applying.state) == (key_of(r1), StepState.FAILED)
+                assert "still to apply" in applying.error
                 assert await is_writable(r2)
                 assert await rows(r2) == [1, *many]
             finally:

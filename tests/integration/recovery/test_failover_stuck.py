@@ -163,10 +163,10 @@ async def test_replica_that_gets_on_within_a_large_transaction_is_waited_for(fla
             finished = await fail_over(node_state)
             await slowly
             assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished
-            drain = finished.last_step(StepKind.APPLY)
-            assert drain is not None
-            assert drain.elapsed is not None
-            assert drain.elapsed > PATIENCE, "it took longer than anybody waits without progress"
+            applying = finished.last_step(StepKind.APPLY)
+            assert applying is not None
+            assert applying.elapsed is not None
+            assert applying.elapsed > PATIENCE, "it took longer than anybody waits without progress"
             assert await rows(r1) == []
         finally:
             node_state.executor.stop()

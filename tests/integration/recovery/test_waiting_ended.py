@@ -70,9 +70,9 @@ async def cancelled_while_it_drains(node_state: LabWorld, fleet: Fleet) -> None:
         assert (await run.cancel("ada: not now")).cancelled_by == "ada: not now"
         await going
     assert run.recovery.state is RecoveryState.CANCELLED, run.recovery
-    drain = run.recovery.last_step(StepKind.APPLY)
-    assert drain is not None
-    assert drain.error == "stopped waiting: cancelled by ada: not now"
+    applying = run.recovery.last_step(StepKind.APPLY)
+    assert applying is not None
+    assert applying.error == "stopped waiting: cancelled by ada: not now"
     assert run.recovery.error == "cancelled by ada: not now; all changes were rolled back"
     assert await is_writable(fleet["p"])
     await eventually(lambda: is_replicating(fleet["r1"]), within=20)

@@ -418,11 +418,11 @@ def test_long_drain_renews_the_intent_of_the_promotion() -> None:
     actions = machine.start(fleet.snapshot(), NOW)
     results = [fleet.execute(command) for command in actions.commands]
     answers = [machine.ended(result, fleet.snapshot(), NOW) for result in results]
-    drain = answers[-1]
-    assert drain is not None
+    applying = answers[-1]
+    assert applying is not None
     assert PromoteCommand.hold is not None
     late = NOW + PromoteCommand.hold * 0.6
-    promote = machine.ended(fleet.execute(drain.commands[0]), fleet.snapshot(), late)
+    promote = machine.ended(fleet.execute(applying.commands[0]), fleet.snapshot(), late)
     assert promote is not None
     renewed = [step for step in promote.record if step.kind is StepKind.PROMOTE]
     assert [step.start_time for step in renewed] == [late]

@@ -157,7 +157,7 @@ def test_what_it_has_executed_is_fetched_and_only_its_relay_log_is_lost(facts: d
     fleet = fleet_with_donor(**facts)
     finished = run(fleet, commands=commands)
     assert (fleet.writable(), fleet.servers[key("c")].executed_gtid_set) == (["c"], f"{uuid(1)}:1-105"), finished.error
-    assert told(finished, "c").received_gtid_set == f"{uuid(1)}:1-100", "the target of its drain"
+    assert told(finished, "c").received_gtid_set == f"{uuid(1)}:1-100", "what it must apply"
     assert finished.loss is not None
     assert (finished.loss.gtid_set, finished.lost_replicas) == (f"{uuid(1)}:106-110", (key("a"),))
 
