@@ -49,7 +49,7 @@ class Agent:
         self._addresses: dict[str, set[IPv4Address | IPv6Address]] = {}
 
     async def run(self) -> None:
-        """Serve until cancelled. Virtual IPs stay, and closed gates open by themselves."""
+        """Serve until cancelled. Virtual IPs stay, and blocked ports open by themselves."""
         async with self._tasks:
             self._tasks.create_task(self._memory.run())
             for server in self._servers.values():
@@ -127,7 +127,7 @@ class Agent:
                 if boottime_ns() <= response.expire_ns or not assignment.is_primary:
                     self._servers[port].assign(assignment)
                 if is_current:
-                    self._servers[port].set_gate(assignment.gate, self._nodes)
+                    self._servers[port].set_port_rule(assignment.gate, self._nodes)
                     self._servers[port].drain(assignment.drain_ms)
         if is_current and response.nodes and tuple(response.nodes) != facts.nodes:
             facts.nodes = tuple(response.nodes)
@@ -169,7 +169,7 @@ class Agent:
             case "fence":
                 return await server.fence(action.fence, self._nodes)
             case "open_gate":
-                server.set_gate(pb.Assignment.GATE_OPEN, self._nodes)
+                server.set_port_rule(pb.Assignment.GATE_OPEN, self._nodes)
                 return pb.AgentResult()
             case "serve_log":
                 return await server.serve_log(action.serve_log)

@@ -23,7 +23,7 @@ from pyroute2 import AsyncIPRoute
 from services.agent import sockets
 from services.agent.binary_log import History, files_of, find_tail
 from services.agent.errors import Refused
-from services.agent.gate import Gate
+from services.agent.firewall import Firewall
 from services.agent.memory import Memory
 from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
@@ -64,7 +64,7 @@ class Server:
         self._memory = memory
         self._changed = changed
         self._loop = asyncio.get_running_loop()
-        self._gate = Gate(self.port)
+        self._firewall = Firewall(self.port)
         self._problems: dict[str, str] = {}
         self._free_percent: dict[str, int] = {}
         self._waits: set[tuple[int, str]] = set()
@@ -94,7 +94,7 @@ class Server:
         return AgentReport(
             process=str(self._process or ""),
             running=self._is_running,
-            gate_closed=self._gate.is_closed,
+            gate_closed=self._firewall.is_blocked,
             free_percent=self._free_percent,
             stalled=self._stalled,
             virtual_ips={str(virtual_ip.address): virtual_ip.is_held for virtual_ip in self._virtual_ips},
@@ -109,7 +109,7 @@ class Server:
         with self._attempt("reset connections"):
             sockets.check_reset()
         with self._attempt("close the port"):
-            self._gate.check()
+            self._firewall.check()
         for watch in (self._watch_process, self._watch_disks, self._check_rescues):  # Each may block for ever.
             threading.Thread(target=watch, daemon=True).start()
         await self._keep_virtual_ips()
@@ -246,22 +246,22 @@ class Server:
     def _is_confirmed(self) -> bool:
         return time.monotonic() - self._confirmed_s < _CONFIRMED_S
 
-    def set_gate(self, wanted: pb.Assignment.Gate.ValueType, nodes: Addresses) -> None:
-        was_closed = self._gate.is_closed
-        if wanted == pb.Assignment.GATE_CLOSE or (wanted == pb.Assignment.GATE_KEEP and was_closed):
+    def set_port_rule(self, wanted: pb.Assignment.Gate.ValueType, nodes: Addresses) -> None:
+        was_blocked = self._firewall.is_blocked
+        if wanted == pb.Assignment.GATE_CLOSE or (wanted == pb.Assignment.GATE_KEEP and was_blocked):
             with self._attempt("close the port"):
-                self._gate.close(nodes)
-        elif wanted == pb.Assignment.GATE_OPEN and self._gate.may_be_closed:
+                self._firewall.block(nodes)
+        elif wanted == pb.Assignment.GATE_OPEN and self._firewall.may_be_blocked:
             with self._attempt("close the port"):
-                self._gate.open()
-        if self._gate.is_closed != was_closed:
-            log.info("agent.gate_changed", extra={"port": self.port, "closed": not was_closed})
+                self._firewall.unblock()
+        if self._firewall.is_blocked != was_blocked:
+            log.info("agent.gate_changed", extra={"port": self.port, "closed": not was_blocked})
 
     def drain(self, remaining_ms: int) -> None:
         """Let new connections to the virtual IPs wait for at most this time; 0 admits them again."""
         if self._virtual_ips and (remaining_ms or self._is_draining):
             with self._attempt("close the port"):
-                self._gate.defer([virtual_ip.address for virtual_ip in self._virtual_ips], remaining_ms * 10**6)
+                self._firewall.defer([virtual_ip.address for virtual_ip in self._virtual_ips], remaining_ms * 10**6)
             self._is_draining = bool(remaining_ms)
 
     async def _keep_virtual_ips(self) -> NoReturn:
@@ -295,11 +295,11 @@ class Server:
             if not sockets.sockets_at(self.port, sockets.LISTENING):
                 await asyncio.sleep(pause_s)
         process = self._require_ended()
-        self.set_gate(pb.Assignment.GATE_CLOSE, nodes)
-        self._require_ended()  # A restart may have come before the gate.
-        gate = "admits only nodes" if self._gate.is_closed else f"stays open ({self._problems['close the port']})"
+        self.set_port_rule(pb.Assignment.GATE_CLOSE, nodes)
+        self._require_ended()  # A restart may have come before the port was blocked.
+        port = "admits only nodes" if self._firewall.is_blocked else f"stays open ({self._problems['close the port']})"
         state = "was killed" if kills else "is shutting down" if self._is_alive(process) else "has ended"
-        return pb.AgentResult(outcome=f"process {process.pid} {state}; its port {gate}")
+        return pb.AgentResult(outcome=f"process {process.pid} {state}; its port {port}")
 
     def _is_alive(self, process: Process) -> bool:
         return process.boot_id == boot_id() and process.is_running()

@@ -133,7 +133,9 @@ class BackgroundTasks:
         machine, status = self._loop.machine, self._loop.status()
         busy = self._app.leads and any(recovery.is_open for recovery in machine.journal.all())
         election_min = self._loop.timers.election_min
-        handover = self._transfer_policy.decide(status, self._loop.read_clock(), election_min=election_min, busy=busy)
+        handover = self._transfer_policy.due_transfer(
+            status, self._loop.read_clock(), election_min=election_min, busy=busy
+        )
         if handover is not None:
             log.info("consensus.transfer_started", extra={"reason": handover.reason.value, "member": handover.target})
             await self._changes.transfer(handover.target)

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from services.recovery.core.hooks import PLACEHOLDERS
+from services.recovery.core.model.hooks import PLACEHOLDERS
 from services.shared.registry.policy import option_name
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.lease_holder import LeaseChecks
 from services.recovery.clients.nodes import GatewayClient
 from services.recovery.controller.state import NodeState
-from services.recovery.core.hooks import Hooks
+from services.recovery.core.model.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.mysql.logins import LoginChecks

@@ -57,10 +57,9 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
-from services.recovery.core.hooks import Hooks
+from services.recovery.core.model.hooks import Hooks
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.health import HealthMonitor
+from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
 from services.recovery.integrations.notifications.audit import AuditedMessages
@@ -93,6 +92,7 @@ from services.recovery.integrations.reporter import Reporter, SideEffectMetrics,
 from services.recovery.ports import Executor, Provision, SideEffectHandler, SideEffectHandlers
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
+from services.shared.registry.policy import Policy
 from services.shared.runtime.assembly import Api, OpenChannel, SetServing
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.forwarding import ForwardInterceptor
@@ -163,7 +163,7 @@ class RecoveryService:
 async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIterator[RecoveryService]:
     """Yield the service, which does not run yet; close its executor and channels afterwards."""
     node_state, telemetry = NodeState(), ports.telemetry
-    policies = Policies(node_state, PlanningPolicy(mode=settings.policy))
+    policies = Policies(node_state, Policy(mode=settings.policy))
     calls = SideEffectMetrics(telemetry.meter)
     async with (
         ports.open_channel(settings.discovery_endpoint) as discovery,

@@ -35,14 +35,14 @@ from typing import Final, TypeVar
 from google.protobuf import json_format
 from primacy.consensus.v1 import registry_pb2
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.planning import kind_if_dead
-from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import plan_to_proto
-from services.shared.registry.policy import LossRule, invalid_fields, values_of
+from services.shared.registry.policy import LossRule, Policy, invalid_fields, values_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -132,14 +132,14 @@ def read_case(text: str, failed: InstanceKey, *, healthy: bool = False) -> Situa
     file = read_offline_file(text)
     message = file.more.get(POLICY, registry_pb2.Policy())
     assert isinstance(message, registry_pb2.Policy)
-    policy = PlanningPolicy(**values_of(message))
+    policy = Policy(**values_of(message))
     for field, problem in invalid_fields(message):
         raise SnapshotFileError((POLICY, field), problem)
     if policy.max_lost_transactions is not None and policy.loss_rule is not LossRule.BOUNDED:
         raise SnapshotFileError((POLICY, "max_lost_transactions"), "belongs to the loss rule `bounded`")
     taken = taken_time(file.snapshot) or datetime.fromtimestamp(0, UTC)
     snapshot = with_omitted(file, complete_readings(file, _WINDOW, taken), None if healthy else failed, taken)
-    return Situation(snapshot, failed, taken, policy)
+    return Situation(Cluster(snapshot=snapshot, policy=policy), failed, taken)
 
 
 EXIT_REFUSED: Final = 1

@@ -10,17 +10,16 @@ from typing import Any, Protocol
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.agents import LogOffer
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
-from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, RecordUpdate
+from services.recovery.core.model.hooks import HookCall, HookOutcome, Hooks
 from services.recovery.core.model.recovery import JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.servers.agents import LogOffer
+from services.recovery.core.servers.inventory import Table
 from services.recovery.core.steps.command import Command, StepResult
 from services.shared.topology.channel import BinlogPosition, Upstream
 from services.shared.topology.instance import Instance
@@ -82,7 +81,7 @@ class Consensus(Protocol):
         steps: Sequence[Step],
         block_period: timedelta,
         policy_revision: int,
-        notes: Sequence[Member] = (),
+        notes: Sequence[MemberRecord] = (),
     ) -> JournalRecord:
         """Open a recovery with its first steps, in one entry.
 
@@ -98,10 +97,10 @@ class Consensus(Protocol):
     async def resume(self, recovery_id: str, fencing_token: int) -> JournalRecord:
         """Take over an open recovery with a newer token."""
 
-    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
+    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[MemberRecord] = ()) -> None:
         """Write steps, and the recovery without its steps, in one entry."""
 
-    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> JournalRecord:
+    async def close(self, recovery: Recovery, notes: Sequence[MemberRecord] = ()) -> JournalRecord:
         """End a recovery; return its record."""
 
     async def get(self, recovery_id: str) -> JournalRecord:
@@ -111,10 +110,10 @@ class Consensus(Protocol):
         self,
         request_id: str,
         fencing_token: int,
-        primary: PublishedPrimary,
+        primary: ClusterRecord,
         recovery_id: str,
-        notes: Sequence[Member] = (),
-    ) -> PublishedPrimary:
+        notes: Sequence[MemberRecord] = (),
+    ) -> ClusterRecord:
         """Write the primary of a cluster into the directory; return the stored entry.
 
         If it is another server, the old primary and other claimed members become `DEPOSED`, replicas become `LEFT`, and
@@ -129,11 +128,11 @@ class Consensus(Protocol):
     async def note_members(
         self,
         fencing_token: int,
-        entry: PublishedPrimary,
-        notes: Sequence[Member],
+        entry: ClusterRecord,
+        notes: Sequence[MemberRecord],
         removed: Sequence[str] = (),
         upstreams: Sequence[Upstream] | None = None,
-    ) -> PublishedPrimary:
+    ) -> ClusterRecord:
         """Change the members of a cluster, unless its record is newer than `entry`; return the stored one either way.
 
         Args:
@@ -151,9 +150,7 @@ class Consensus(Protocol):
 class ClusterStore(Protocol):
     """Stores what operators declare about clusters; errors as in `Consensus`."""
 
-    async def update_cluster(
-        self, fencing_token: int, entry: PublishedPrimary, update: RecordUpdate
-    ) -> PublishedPrimary:
+    async def update_cluster(self, fencing_token: int, entry: ClusterRecord, update: RecordUpdate) -> ClusterRecord:
         """Change the record of a cluster and return it; raise `RecordChanged` if `entry` is outdated."""
 
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
@@ -302,7 +299,7 @@ class Agents(Protocol):
     async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> tuple[str, bool]:
         """Confirm that the process of a server has ended; return what was done, and whether its port is closed."""
 
-    async def open_gate(self, server: InstanceKey, guard: LeaseGuard) -> None:
+    async def unblock_port(self, server: InstanceKey, guard: LeaseGuard) -> None:
         """Open its port again, if it is closed."""
 
     async def serve_log(

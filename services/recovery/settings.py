@@ -9,11 +9,11 @@ from typing import Annotated, ClassVar
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 from pydantic_settings import SettingsConfigDict
 
-from services.recovery.core.hooks import NO_HOOKS, Hooks
-from services.recovery.core.key_value_entries import StoreAddress
-from services.recovery.core.proxysql import ClusterHostgroups, require_distinct
+from services.recovery.core.model.hooks import NO_HOOKS, Hooks
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.recovery.integrations.notifications.messages import Target
+from services.recovery.integrations.publish.key_value_entries import StoreAddress
+from services.recovery.integrations.publish.proxysql_statements import ClusterHostgroups, require_distinct
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode
 from services.shared.runtime.configuration import Internal

@@ -1,4 +1,4 @@
-"""The agent of a database host. It speaks the real protocol to recovery; its process, gate and log are the model's."""
+"""The agent of a database host. It speaks the real protocol to recovery; its process, port and log are the model's."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.agent.gate import CLOSED_NS
+from services.agent.firewall import BLOCKED_NS
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
@@ -25,7 +25,7 @@ from tests.simulation.processes import Process
 _REPORT_S: Final = 1.0
 _SILENCE: Final = timedelta(seconds=3)
 _RECONNECT_S: Final = 0.5
-_GATE_S: Final = CLOSED_NS / 1e9
+_BLOCKED_S: Final = BLOCKED_NS / 1e9
 _RESCUE_PORT: Final = 13306
 
 
@@ -68,7 +68,7 @@ class Agent:
         report = AgentReport(
             process=str(self._watched),
             running=server.running,
-            gate_closed=server.gate_until_s > self._world.now_s,
+            gate_closed=server.blocked_until_s > self._world.now_s,
             stalled=bool(server.stalled),
             rescue_port=_RESCUE_PORT,
         )
@@ -93,24 +93,24 @@ class Agent:
         self._token = max(self._token, response.fencing_token)
         is_current = 0 < response.fencing_token == self._token and self._now_ns <= response.expire_ns
         if is_current and PORT in response.assignments:
-            self._set_gate(response.assignments[PORT].gate)
+            self._set_port_rule(response.assignments[PORT].gate)
         if response.HasField("action"):
             result = self._execute(response.action) if is_current else pb.AgentResult(error="the request is outdated")
             result.action_id = response.action.action_id
             await self._report(call, result)
 
-    def _set_gate(self, gate: pb.Assignment.Gate.ValueType) -> None:
+    def _set_port_rule(self, rule: pb.Assignment.Gate.ValueType) -> None:
         server, now_s = self.server, self._world.now_s
-        if gate == pb.Assignment.GATE_CLOSE or (gate == pb.Assignment.GATE_KEEP and server.gate_until_s > now_s):
-            server.gate_until_s = now_s + _GATE_S
-        elif gate == pb.Assignment.GATE_OPEN:
-            server.gate_until_s = 0.0
+        if rule == pb.Assignment.GATE_CLOSE or (rule == pb.Assignment.GATE_KEEP and server.blocked_until_s > now_s):
+            server.blocked_until_s = now_s + _BLOCKED_S
+        elif rule == pb.Assignment.GATE_OPEN:
+            server.blocked_until_s = 0.0
 
     def _execute(self, action: pb.AgentAction) -> pb.AgentResult:
         server = self.server
         self._world.operations[server.host].append(f"agent: {action.WhichOneof('kind')}")
         if action.HasField("open_gate"):
-            self._set_gate(pb.Assignment.GATE_OPEN)
+            self._set_port_rule(pb.Assignment.GATE_OPEN)
             return pb.AgentResult()
         if server.running and action.fence.process == str((server.process_id, server.boot_id)):
             self._world.note(f"  the agent kills {server}")
@@ -118,7 +118,7 @@ class Agent:
         if server.running:
             return pb.AgentResult(error="its process is running")
         if action.HasField("fence"):
-            self._set_gate(pb.Assignment.GATE_CLOSE)
+            self._set_port_rule(pb.Assignment.GATE_CLOSE)
             server.stopped_process_id = server.process_id
             return pb.AgentResult(outcome="its process has ended")
         if not server.data.files:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.inventory import Effect, TableChange
+from services.recovery.core.servers.inventory import Effect, TableChange
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.executor import StepExecutor

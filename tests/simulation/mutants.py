@@ -168,7 +168,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "unanswered-fence-counts-as-done",
-        f"{_CORE}.situation:Situation.is_fenced",
+        f"{_CORE}.cluster.situation:Situation.is_fenced",
         "and self.fence.done",
         "and (self.fence.done or not (self.fence.dead or isinstance(self.fence, FenceResult)))",
     ),
@@ -207,7 +207,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "drain-counts-leaving-acknowledgers",
-        f"{_CORE}.planned_work.drains:_shortage",
+        f"{_CORE}.procedures.planned_work.drains:_shortage",
         " and replica.key not in leaving for replica in able",
         " for replica in able",
         seed=57,
@@ -225,8 +225,8 @@ _FORMER: Final = (
         seed=16,
     ),
     Mutant(
-        "gate-opens-at-read-only",
-        "services.recovery.core.agents:gate_of",
+        "port-opens-at-read-only",
+        "services.recovery.core.servers.agents:port_rule_of",
         " and binds_all",
         "",
         Family.RETURN_OF_PRIMARY,
@@ -261,7 +261,7 @@ _FORMER: Final = (
     Mutant(
         "restored-roles-published",
         f"{_DECIDE}:_new_primary",
-        "state.policy.mode is not Mode.ACT and server.role not in REPLACED and ",
+        "state.cluster.policy.mode is not Mode.ACT\n        and server.role not in REPLACED\n        and ",
         "",
         Family.POWER_CUT,
         lambda scenario: (

@@ -12,11 +12,11 @@ from typing import Any, Final, TypeVar
 
 from services.discovery.core.observe import observe
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
+from services.recovery.core.servers.inventory import Table
 from services.recovery.core.steps import operations as op
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount

@@ -252,8 +252,9 @@ async def replica_is_listed_before_it_acknowledges(fleet: Fleet) -> None:
     p.kill()
     await restart_nodes(fleet)
 
-    policy = recovery_node(fleet).policies.planning(fleet.clusters[0].cluster_id)
-    assert (new.key in policy.acknowledgers, str(new.key) in policy.remembered.acknowledgers) == (True, False)
+    node = recovery_node(fleet)
+    cluster = node.policies.cluster(fleet.clusters[0].cluster_id, node.state.snapshot)
+    assert (new.key in cluster.acknowledgers, str(new.key) in cluster.remembered.acknowledgers) == (True, False)
     assert fleet.clusters[0].published is p
 
 

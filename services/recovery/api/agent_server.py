@@ -19,9 +19,9 @@ from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of, host_of
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
+from services.recovery.core.servers.agents import AgentFailed, LogOffer, PortRule, host_of, port_rule_of
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
@@ -47,7 +47,7 @@ _POLL_S: Final = 0.1
 _LEAST_INTERVAL_S: Final = 0.01
 """Between two messages of one agent, which must not keep a leader busy."""
 
-_gate_to_proto = enum_mapping(Gate, pb.Assignment.Gate.DESCRIPTOR)[0]
+_port_rule_to_proto = enum_mapping(PortRule, pb.Assignment.Gate.DESCRIPTOR)[0]
 
 
 @dataclass(eq=False)
@@ -240,7 +240,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                 primary_key = state.snapshot.known_as(primary.endpoint)
                 is_primary, of_primary = primary_key == key, self._hosts.get(primary_key)
                 assignment = pb.Assignment(cluster_id=primary.cluster_id, epoch=primary.epoch, is_primary=is_primary)
-                assignment.gate = _gate_to_proto(self._gate(server, host, is_primary=is_primary))
+                assignment.gate = _port_rule_to_proto(self._port_rule(server, host, is_primary=is_primary))
                 if is_primary and primary.drain is not None:
                     assignment.drain_ms = max(0, (primary.drain.end_time - utc_now()) // timedelta(milliseconds=1))
                 if not is_primary and of_primary is not None and of_primary.report.rescue_port:
@@ -248,15 +248,16 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                     assignment.rescue_port = of_primary.report.rescue_port
                 yield port, assignment
 
-    def _gate(self, server: Instance, host: _Host, *, is_primary: bool) -> Gate:
+    def _port_rule(self, server: Instance, host: _Host, *, is_primary: bool) -> PortRule:
         node = self._node()
         if not node.policies.allows_changes(server.cluster_id, server.key):
-            return Gate.OPEN
+            return PortRule.OPEN
         records = (record.recovery for record in node.state.open_records())
-        return gate_of(
+        return port_rule_of(
             server,
             timedelta(seconds=monotonic_s() - host.since_s) if host.report.running else None,
-            is_replaced=not is_primary and server.key in (node.state.former_primaries(server.cluster_id) or ()),
+            is_replaced=not is_primary
+            and server.key in node.policies.cluster(server.cluster_id, node.state.snapshot).replaced,
             is_failing_over=any(record.failed == server.key and record.kind.begins_with_freeze for record in records),
         )
 
@@ -291,7 +292,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         result = await self._request(server, action, guard, _FENCE_S)
         return result.outcome, server in self._hosts and self._hosts[server].report.gate_closed
 
-    async def open_gate(self, server: InstanceKey, guard: LeaseGuard) -> None:
+    async def unblock_port(self, server: InstanceKey, guard: LeaseGuard) -> None:
         if server in self._hosts and self._hosts[server].report.gate_closed:
             await self._request(server, pb.AgentAction(open_gate=pb.AgentAction.OpenGate()), guard, _FENCE_S)
 

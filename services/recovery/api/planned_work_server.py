@@ -10,8 +10,8 @@ from primacy.recovery.v1 import planned_work_pb2_grpc
 
 from services.recovery.controller.planned_work import PlannedWorkRequests, Progress, Scope
 from services.recovery.core.model.planned_work import Drill
-from services.recovery.core.planned_work.drains import DEFAULT_DOWNTIME, DrainTerms
-from services.recovery.core.planned_work.roll import RollTerms
+from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainTerms
+from services.recovery.core.procedures.planned_work.roll import RollTerms
 from services.recovery.messages.convert import roll_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin

@@ -31,7 +31,7 @@ from services.recovery.core.model.change import ChangeKind, ChangeRefused
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.export.errors import ExportFailed, ExportUnknown
-from services.recovery.health import HealthMonitor
+from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.shared.registry.policy import values_of

@@ -21,14 +21,13 @@ from primacy.consensus.v1 import (
 )
 
 from services.recovery.core.cluster.gates import forbidden_by
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.errors import (
     AntiFlapping,
     RecoveryOpen,
     RecoveryUnknown,
 )
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.switchover import drain_length
@@ -94,7 +93,7 @@ class ConsensusClient:
         steps: Sequence[Step],
         block_period: timedelta,
         policy_revision: int,
-        notes: Sequence[Member] = (),
+        notes: Sequence[MemberRecord] = (),
     ) -> JournalRecord:
         request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=recovery.recovery_id,
@@ -118,7 +117,7 @@ class ConsensusClient:
         response = await _call(recovery_id, self.records.AdoptRecovery(request, **_within()))
         return record_from_proto(response.record)
 
-    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
+    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[MemberRecord] = ()) -> None:
         records = [step_record_to_proto(step) for step in steps]
         request = journal_pb2.RecordStepRequest(
             recovery_id=recovery.recovery_id,
@@ -135,7 +134,7 @@ class ConsensusClient:
                 "consensus stored only one of several steps; upgrade all members to the same version"
             )
 
-    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> JournalRecord:
+    async def close(self, recovery: Recovery, notes: Sequence[MemberRecord] = ()) -> JournalRecord:
         request = journal_pb2.CloseRecoveryRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
@@ -159,10 +158,10 @@ class ConsensusClient:
         self,
         request_id: str,
         fencing_token: int,
-        primary: PublishedPrimary,
+        primary: ClusterRecord,
         recovery_id: str,
-        notes: Sequence[Member] = (),
-    ) -> PublishedPrimary:
+        notes: Sequence[MemberRecord] = (),
+    ) -> ClusterRecord:
         request = state_pb2.PublishPrimaryRequest(
             request_id=request_id,
             fencing_token=fencing_token,
@@ -180,19 +179,17 @@ class ConsensusClient:
     async def note_members(
         self,
         fencing_token: int,
-        entry: PublishedPrimary,
-        notes: Sequence[Member],
+        entry: ClusterRecord,
+        notes: Sequence[MemberRecord],
         removed: Sequence[str] = (),
         upstreams: Sequence[Upstream] | None = None,
-    ) -> PublishedPrimary:
+    ) -> ClusterRecord:
         request = journal_pb2.UpdateClusterRequest(
             notes=members_to_proto(notes), removed=removed, upstreams=upstreams_to_proto(upstreams)
         )
         return primary_from_proto((await self._update(fencing_token, entry, request)).record)
 
-    async def update_cluster(
-        self, fencing_token: int, entry: PublishedPrimary, update: RecordUpdate
-    ) -> PublishedPrimary:
+    async def update_cluster(self, fencing_token: int, entry: ClusterRecord, update: RecordUpdate) -> ClusterRecord:
         request = journal_pb2.UpdateClusterRequest(
             notes=members_to_proto(update.notes),
             forgotten=update.forgotten,
@@ -214,7 +211,7 @@ class ConsensusClient:
         await _call("", self.registry.SetClusterName(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller()))
 
     async def _update(
-        self, fencing_token: int, entry: PublishedPrimary, request: journal_pb2.UpdateClusterRequest
+        self, fencing_token: int, entry: ClusterRecord, request: journal_pb2.UpdateClusterRequest
     ) -> journal_pb2.UpdateClusterResponse:
         request.fencing_token, request.cluster_id = fencing_token, entry.cluster_id
         request.expected_version = entry.version

@@ -22,7 +22,7 @@ from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.positions import executed
+from services.recovery.core.servers.positions import executed
 from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
 from services.shared.registry.items import changes_registry
 from services.shared.runtime.grpc_client import follow, resubscribe

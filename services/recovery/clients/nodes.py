@@ -28,8 +28,8 @@ from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterRepor
 from services.recovery.clients.consensus_client import LEASE
 from services.recovery.clients.feeds import Feeds
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.health import group
-from services.recovery.core.hooks import HookPoint, Hooks, RunProgram
+from services.recovery.core.model.hooks import HookPoint, Hooks, RunProgram
+from services.recovery.health import group
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import monotonic_s, utc_now

@@ -1,4 +1,4 @@
-"""Asks everything that leads applications to a primary, before and after a promotion; see `core/health/routers.py`.
+"""Asks everything that leads applications to a primary, before and after a promotion; see `health/routers.py`.
 
 Each node asks the HAProxies at its own gateway, and tries its own key-value stores. The leader also tries ProxySQL,
 and has the reports of the agents that move virtual IPs.
@@ -20,13 +20,13 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 from services.recovery.clients.nodes import Gateway, GroupWatch, Publisher, hook_problems
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.health.agents import unmoved_addresses, unreachable_addresses
-from services.recovery.core.health.routers import obstacles
-from services.recovery.core.hooks import Hooks, hooks_after, parallel_hooks
 from services.recovery.core.model.errors import RouterUnknown, WorkRefused
+from services.recovery.core.model.hooks import Hooks, hooks_after, parallel_hooks
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.health.agents import unmoved_addresses, unreachable_addresses
+from services.recovery.health.routers import obstacles
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import end_if_cancelled

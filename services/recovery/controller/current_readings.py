@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps.freeze import is_current
 from services.recovery.ports import Executor
 from services.shared.topology.instance import Instance
@@ -36,9 +35,9 @@ def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: 
 async def with_configuration(situation: Situation, executor: Executor) -> Situation:
     """Return a situation with new readings of its live servers and their settings; the primary is read first."""
     primary = await executor.read(situation.primary, settings=True)
-    others = (member for member in situation.cluster if member.key != primary.key and not member.reading.has_failed)
+    others = (member for member in situation.servers if member.key != primary.key and not member.reading.has_failed)
     readings = await asyncio.gather(*(executor.read(member, settings=True) for member in others))
-    return replace(situation, snapshot=situation.snapshot.with_instances((primary, *readings)))
+    return situation.with_readings((primary, *readings))
 
 
 class CurrentReadings:

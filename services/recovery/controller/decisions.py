@@ -15,15 +15,15 @@ from services.recovery.controller.state import ClusterCache
 from services.recovery.core.cluster.decide import decide
 from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
 from services.recovery.core.cluster.gates import gate_states, gates_of
-from services.recovery.core.cluster.members import ClusterState
+from services.recovery.core.cluster.members import DecisionInput
 from services.recovery.core.cluster.registry_gates import GateContext
+from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.situation import instance_of
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -87,18 +87,14 @@ class Decisions:
         changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed)))
 
-    def decide(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
+    def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
         state, policies = self._state, self._node.policies
-        running, record = state.open_record(cluster_id), state.primaries.get(cluster_id)
-        cluster = ClusterState(
-            cluster_id,
-            record if record is not None and record.members else None,
-            self._topology(cluster_id),
+        running = state.open_record(cluster_id)
+        known = DecisionInput(
+            policies.cluster(cluster_id, self._topology(cluster_id)),
             self._findings_by_cluster().get(cluster_id, ()),
-            policies.policy(cluster_id),
             running.recovery if running is not None else None,
             utc_now(),
-            state.changed_times,
             state.gate_time(cluster_id),
             is_drifting,
             other_record=partial(state.member_of_other, cluster_id),
@@ -108,7 +104,7 @@ class Decisions:
             plan=self._plan,
         )
         try:
-            decision = decide(cluster)
+            decision = decide(known)
         except Exception:  # What one server reports must not end the recoveries of other clusters.
             log.exception("recovery.not_decided", extra={"cluster": cluster_id})
             return Decision()

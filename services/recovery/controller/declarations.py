@@ -13,15 +13,14 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
 from services.recovery.core.cluster import declarations, standby_declarations
 from services.recovery.core.cluster.declarations import Declaration
-from services.recovery.core.cluster.registry_gates import moment
+from services.recovery.core.cluster.record import REPLACED, ClusterRecord, MemberRecord, Pause, RecordUpdate, Role
+from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.cluster.standbys import Standby, servers_in, standbys_of, tops_of
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LossNotAccepted, RecoveryOpen
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Member, Pause, RecordUpdate, Role
 from services.recovery.core.model.recovery import AUTOMATIC
-from services.recovery.core.situation import instance_of
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
+from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     ClusterUnknown,
@@ -55,7 +54,7 @@ class Outcome:
 
     cluster_id: str
     declaration: Declaration
-    record: PublishedPrimary | None = None
+    record: ClusterRecord | None = None
     standby: str = ""
     to_rebuild: InstanceKey | None = None
 
@@ -130,7 +129,7 @@ class Declarations:
 
         return await self._repeating(attempt)
 
-    def _require_fence(self, record: PublishedPrimary, servers: Sequence[Instance]) -> None:
+    def _require_fence(self, record: ClusterRecord, servers: Sequence[Instance]) -> None:
         responds = any(
             server.server_uuid == record.server_uuid and server.reading.last_check_valid for server in servers
         )
@@ -154,7 +153,7 @@ class Declarations:
             # The servers of both clusters report the same alias, so only a name in the registry tells them apart.
             await self._store.name_cluster(cluster_id, alias, owner)
             self._require_unchanged(record)
-            first = PublishedPrimary(cluster_id, alias, server.key, server.server_uuid, epoch=0)
+            first = ClusterRecord(cluster_id, alias, server.key, server.server_uuid, epoch=0)
             # Not by `RecoveryNode.publish`, for which a standby still has the name.
             notes = declaration.update.notes
             stored = await self._node.consensus.publish(str(new_uuid()), self._token(), first, "", notes)
@@ -253,7 +252,7 @@ class Declarations:
 
         return await self._repeating(attempt)
 
-    async def _replacements(self, record: PublishedPrimary, standby: str, notes: Sequence[Member] = ()) -> list[str]:
+    async def _replacements(self, record: ClusterRecord, standby: str, notes: Sequence[MemberRecord] = ()) -> list[str]:
         """Return an effect for each member whose data is to be replaced, also for absent and detached ones."""
         members, snapshot = standby_declarations.needing_copy(record, standby, notes), self._state.snapshot
         endpoints = (record.endpoint, *(member.endpoint for member in members))
@@ -264,7 +263,7 @@ class Declarations:
             for member, server in zip(members, servers, strict=True)
         ]
 
-    async def _next_copy(self, record: PublishedPrimary, standby: str) -> InstanceKey | None:
+    async def _next_copy(self, record: ClusterRecord, standby: str) -> InstanceKey | None:
         """Return the member to rebuild next, once discovery has moved it into the cluster of the record."""
         deadline = utc_now() + _ATTACHMENT
         while key := standby_declarations.next_to_rebuild(record, self._state.snapshot, standby):
@@ -273,7 +272,7 @@ class Declarations:
             await asyncio.sleep(_AGAIN_S)
         return None
 
-    def _standby_named(self, record: PublishedPrimary, named: str, name: str) -> str:
+    def _standby_named(self, record: ClusterRecord, named: str, name: str) -> str:
         """Return the standby that a repeated request names, also by a member; empty: it asks for something new."""
         endpoint = endpoint_in(named)
         member = endpoint and self._state.member_at(record.cluster_id, self._state.snapshot.known_as(endpoint))
@@ -281,7 +280,7 @@ class Declarations:
             named = member.subcluster
         return named if named in record.standbys else ""
 
-    def _joining(self, record: PublishedPrimary, named: str) -> tuple[list[Instance], str]:
+    def _joining(self, record: ClusterRecord, named: str) -> tuple[list[Instance], str]:
         """Return the servers that a request names, their top first; and the ID of their own cluster, empty = none."""
         snapshot, endpoint = self._state.snapshot, endpoint_in(named)
         other_id = (endpoint and self._cluster_of_member(snapshot.known_as(endpoint))) or self._cluster_id(named)
@@ -307,7 +306,7 @@ class Declarations:
         if not change.state.promoted:
             raise DeclarationRefused(f"{request.instance} could not be changed: {change.error}")
 
-    async def _attach(self, key: InstanceKey, record: PublishedPrimary, owner: str) -> str:
+    async def _attach(self, key: InstanceKey, record: ClusterRecord, owner: str) -> str:
         """Let a new member rejoin, unless the controller is quicker; return its state after a moment, as a sentence."""
         deadline, is_requested = utc_now() + _ATTACHMENT, False
         while utc_now() < deadline:
@@ -357,7 +356,7 @@ class Declarations:
         separated = await self.split(outcome.declaration.primary.key, alias, owner, dry_run=False)
         return replace(separated, declaration=outcome.declaration)
 
-    async def standbys(self, cluster: str) -> tuple[PublishedPrimary, Instance, list[Standby]]:
+    async def standbys(self, cluster: str) -> tuple[ClusterRecord, Instance, list[Standby]]:
         """Return the record of a cluster, its primary, and its standbys, from new readings. It needs no lease."""
         record, snapshot = self._record(self._state.cluster_or_standby(cluster)), self._node.policies.topology()
         for names in ([record.active_subcluster], record.standbys):  # What a standby lacks then is really missing.
@@ -413,7 +412,7 @@ class Declarations:
             await asyncio.sleep(_AGAIN_S)
         return outcome
 
-    def _has_removed_upstream(self, record: PublishedPrimary) -> bool:
+    def _has_removed_upstream(self, record: ClusterRecord) -> bool:
         primary = self._state.snapshot.at(record.endpoint)
         removed = (upstream for upstream in record.upstreams if upstream.state is UpstreamState.REMOVED)
         return primary is not None and any(channel_of(primary, upstream) for upstream in removed)
@@ -481,7 +480,7 @@ class Declarations:
             await asyncio.sleep(_AGAIN_S)
 
     async def _apply(
-        self, record: PublishedPrimary, declaration: Declaration, owner: str = "", *, dry_run: bool
+        self, record: ClusterRecord, declaration: Declaration, owner: str = "", *, dry_run: bool
     ) -> Outcome:
         if dry_run:
             return Outcome(record.cluster_id, declaration)
@@ -526,7 +525,7 @@ class Declarations:
         present = (key for key, member in members if member.server_uuid == uuid)
         return next(present, "") or next((key for key, member in members if member.endpoint == endpoint), "")
 
-    def _record(self, cluster: str) -> PublishedPrimary:
+    def _record(self, cluster: str) -> ClusterRecord:
         record = self._state.primaries.get(self._cluster_id(cluster))
         if record is None:
             raise DeclarationRefused(
@@ -534,13 +533,13 @@ class Declarations:
             )
         return record
 
-    def _idle(self, record: PublishedPrimary) -> PublishedPrimary:
+    def _idle(self, record: ClusterRecord) -> ClusterRecord:
         """Return a record, unless a recovery is open: it alone changes roles."""
         if (running := self._state.open_record(record.cluster_id)) is not None:
             raise RecoveryOpen(record.cluster_id, running.recovery.recovery_id)
         return record
 
-    def _require_unchanged(self, record: PublishedPrimary) -> None:
+    def _require_unchanged(self, record: ClusterRecord) -> None:
         newest = self._idle(self._record(record.cluster_id))
         if newest.version != record.version:
             raise RecordChanged(newest.version, record.version)
@@ -551,14 +550,14 @@ class Declarations:
             raise InstanceUnknown(str(endpoint))
         return instance
 
-    async def _read(self, record: PublishedPrimary) -> list[Instance]:
+    async def _read(self, record: ClusterRecord) -> list[Instance]:
         """Read the servers of a cluster, and the writable ones once more: no replica may seem ahead of its source."""
         read = self._node.executor.read
         servers = await asyncio.gather(*map(read, self._state.snapshot.members(record.cluster_id)))
         return [await read(server) if server.writable else server for server in servers]
 
 
-def _subcluster_that_leaves(record: PublishedPrimary, split: Declaration) -> str:
+def _subcluster_that_leaves(record: ClusterRecord, split: Declaration) -> str:
     """Return the standby of which a split takes all members; empty = none."""
     leaving = {note.server_uuid for note in split.update.notes}
     staying = {member.subcluster for member in record.members if member.server_uuid not in leaving}

@@ -18,9 +18,8 @@ from types import TracebackType
 from typing import Final, Self
 
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.record import ClusterRecord, Role
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Role
 from services.recovery.core.model.step import Step
 from services.recovery.core.steps.fence import lock_out_step
 from services.shared.runtime.clock import utc_now
@@ -104,7 +103,7 @@ class DeposedWatcher:
         )
         self._node.executor.keep_sessions([*present, *absent, *islice(replicas, MAX_IDLE_AT_REPLICAS)], token)
 
-    def _absent(self) -> list[tuple[PublishedPrimary, Instance]]:
+    def _absent(self) -> list[tuple[ClusterRecord, Instance]]:
         records = sorted(
             (record for record in self._state.primaries.values() if record.epoch > 1 or record.recovery_id),
             key=lambda record: -record.log_index,
@@ -112,7 +111,7 @@ class DeposedWatcher:
         silent = ((record, server) for record in records for server in self._silent_deposed(record))
         return list(islice(silent, MAX_WATCHED))
 
-    def _silent_deposed(self, record: PublishedPrimary) -> Iterator[Instance]:
+    def _silent_deposed(self, record: ClusterRecord) -> Iterator[Instance]:
         for member in record.members:
             server = self._state.snapshot.at(member.endpoint) if member.role is Role.DEPOSED else None
             if server is None or server.server_uuid not in ("", member.server_uuid) or server.group is not None:
@@ -140,7 +139,7 @@ class DeposedWatcher:
         is_in_downtime = state.registry.downtime_of(cluster_id, instance.key, now) is not None
         return (step, guard) if is_deposed and not (is_forbidden or is_in_downtime) else None
 
-    async def _await_answer(self, primary: PublishedPrimary, instance: Instance, token: int) -> None:
+    async def _await_answer(self, primary: ClusterRecord, instance: Instance, token: int) -> None:
         """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""
         while self._node.token == token and self._is_absent(primary.cluster_id, instance):
             try:

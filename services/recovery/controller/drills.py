@@ -1,4 +1,4 @@
-"""Requests the switchovers that operators have scheduled; the rules are in `core/planned_work/drills.py`."""
+"""Requests the switchovers that operators have scheduled; the rules are in `core/procedures/planned_work/drills.py`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.planned_work import PlannedWorkRequests
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.planned_work import Drill, PlannedWork
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.planned_work import drills
+from services.recovery.core.procedures.planned_work import drills
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError
 
@@ -52,7 +52,7 @@ class Drills:
                     except DomainError as error:
                         log.warning("recovery.drill_interrupted", extra={"cluster": cluster_id, "problem": str(error)})
 
-    async def _drill(self, record: PublishedPrimary) -> None:
+    async def _drill(self, record: ClusterRecord) -> None:
         """Record the attempt before the switchover, so that the next leader does not start a second one."""
         due, now, node = record.planned_work.drill, utc_now(), self._node
         assert due is not None
@@ -66,7 +66,7 @@ class Drills:
             await self._replace(record, begun, replace(begun, problem=problem))
         log.info("recovery.drill_ended", extra={"cluster": record.cluster_id, "problem": problem})
 
-    async def _replace(self, record: PublishedPrimary, old: Drill, new: Drill) -> bool:
+    async def _replace(self, record: ClusterRecord, old: Drill, new: Drill) -> bool:
         """Store a drill, unless an operator has changed it; return whether it was stored."""
 
         def change(work: PlannedWork) -> PlannedWork:
@@ -74,7 +74,7 @@ class Drills:
 
         return (await self._work.update(record.cluster_id, change)).drill == old
 
-    async def _switch_over(self, record: PublishedPrimary, drill: Drill) -> str:
+    async def _switch_over(self, record: ClusterRecord, drill: Drill) -> str:
         """Return why applications do not have a new primary; empty if they do."""
         options = RecoveryOptions(drill.successor, choose_successor=True, reason="drill")
         try:

@@ -19,11 +19,11 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.controller.current_readings import with_configuration
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
-from services.recovery.core.durability import absent_acknowledgers, is_disturbed, state_to_remember
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.reconcile import plan_reconcile
-from services.recovery.core.situation import Situation
+from services.recovery.core.safety.durability import absent_acknowledgers, is_disturbed, state_to_remember
 from services.recovery.core.steps.operations import SetSemiSync
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force
@@ -105,12 +105,14 @@ class DurabilityKeeper:
                 monotonic_s(),
             )
 
-    def _facts(self, primary: PublishedPrimary) -> object:
+    def _facts(self, primary: ClusterRecord) -> object:
         """Return what a check depends on; None: the cluster has nothing to enforce or to remember."""
         situation = self._node.situation(primary.endpoint, automatic=True)
         policy, waits = situation.policy, situation.primary.semi_sync.source_enabled
         # The promotion of an only replica deletes the only copy of the channel's settings.
-        if not (policy.durability or policy.remembered.wait_count or waits or len(situation.direct_replicas) == 1):
+        if not (
+            policy.durability or situation.cluster.remembered.wait_count or waits or len(situation.direct_replicas) == 1
+        ):
             return None
         members = [
             (
@@ -118,7 +120,7 @@ class DurabilityKeeper:
                 (server.data_center, server.downtime, is_disturbed(situation, server)),
                 altered(server.semi_sync, read_time=None, unacknowledged_count=None),
             )
-            for server in situation.cluster
+            for server in situation.servers
         ]
         return policy.durability, policy.mode, self._state.recovery_events[primary.cluster_id], primary.effects, members
 
@@ -153,7 +155,7 @@ class DurabilityKeeper:
         if not is_settled or self._node.policies.policy(cluster_id).durability:
             schedule.due_s = min(schedule.due_s, monotonic_s() + schedule.pause_s)
 
-    async def _check(self, primary: PublishedPrimary, schedule: _Schedule) -> bool:
+    async def _check(self, primary: ClusterRecord, schedule: _Schedule) -> bool:
         """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
         known = self._node.situation(primary.endpoint, automatic=True)
         event_count = self._state.recovery_events[primary.cluster_id]
@@ -174,7 +176,7 @@ class DurabilityKeeper:
         if steps and situation.policy.durability is None:
             return False  # The difference must not be remembered as intended.
         state = state_to_remember(situation, known.now, primary.version)
-        if state is not None and state != situation.policy.remembered:
+        if state is not None and state != situation.cluster.remembered:
             await self._remember(state)
         if not steps:
             schedule.attempted = None
@@ -185,7 +187,7 @@ class DurabilityKeeper:
         durability, cluster_id = known.policy.durability, known.cluster_id
         if not (durability and self._is_copying(cluster_id) and self._may_change(known)):
             return
-        if why_not_in_force(durability, known.primary, known.cluster):
+        if why_not_in_force(durability, known.primary, known.servers):
             steps = plan_reconcile(await with_configuration(known, self._node.executor)).steps
             if any(step.operations_of(SetSemiSync) and step.instance != copied for step in steps):
                 self._recoveries.preempt(cluster_id, f"the recovery of {known.failed}", promotes=True)
@@ -193,7 +195,7 @@ class DurabilityKeeper:
     def _may_change(self, situation: Situation) -> bool:
         return not self._node.policies.why_not_reconciled(situation.primary)
 
-    def _start(self, primary: PublishedPrimary, schedule: _Schedule, steps: object) -> bool:
+    def _start(self, primary: ClusterRecord, schedule: _Schedule, steps: object) -> bool:
         """Start a reconciliation, unless the same steps were tried too recently; return whether it was started."""
         now_s, attempt = monotonic_s(), (steps, self._state.registry.policy_revision)
         is_repeated = attempt == schedule.attempted

@@ -29,17 +29,16 @@ from services.recovery.core.cluster.attempts import Attempt, Attempts
 from services.recovery.core.cluster.decision import Decision, Row, Wait
 from services.recovery.core.cluster.directory import (
     UnpublishedNotes,
-    keeps_primary,
-    why_superseded,
     why_unpublished,
 )
 from services.recovery.core.cluster.earlier_recoveries import (
     promotes,
 )
 from services.recovery.core.cluster.gates import closed_gates, gates_of, passed_gates
-from services.recovery.core.cluster.record import notes_of_publication
+from services.recovery.core.cluster.notes import notes_of_publication
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.registry_gates import Closed, GateContext
-from services.recovery.core.model.finding import BlockedFinding, Finding, GateState, PublishedPrimary
+from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
@@ -196,7 +195,7 @@ class RecoveryApp:
         self._consider_soon()
 
     def _report_drift(self, cluster_id: str) -> bool:
-        decision = self.decisions.decide(cluster_id, is_drifting=True)
+        decision = self.decisions.decision_for(cluster_id, is_drifting=True)
         is_due = decision.procedure is not None and decision.procedure.kind is RecoveryKind.RECONCILE
         return is_due and self.node.may_act and self._carry_out(cluster_id, decision)
 
@@ -210,7 +209,7 @@ class RecoveryApp:
         if is_urgent and (not self._may_begin(cluster_id) or self._recoveries.is_registering_failover(cluster_id)):
             self._urgent[cluster_id] = None
             return []
-        decision = self.decisions.decide(cluster_id)
+        decision = self.decisions.decision_for(cluster_id)
         if may_act:
             self._carry_out(cluster_id, decision)
         return decision.waits
@@ -298,7 +297,7 @@ class RecoveryApp:
         if self._unpublished.due(reasons, utc_now()):
             log.info("recovery.not_published", extra={"clusters": sum(reasons.values()), "reasons": dict(reasons)})
 
-    async def publish(self, cluster_id: str, record: PublishedPrimary | None, writer: Instance) -> None:
+    async def publish(self, cluster_id: str, record: ClusterRecord | None, writer: Instance) -> None:
         """Record a writer as the primary without a recovery; does nothing without the lease."""
         async with self._publishing:
             guard, snapshot = self.node.lease.guard(), self._state.snapshot
@@ -306,14 +305,14 @@ class RecoveryApp:
                 return
             alias = self._state.lasting_alias(cluster_id, snapshot.clusters[cluster_id].alias)
             epoch = record.epoch if record is not None else 0
-            primary = PublishedPrimary(cluster_id, alias, writer.key, writer.server_uuid, epoch)
+            primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
             notes = notes_of_publication(record, snapshot.members(cluster_id), writer)
             # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.
             published = await self.node.publish(str(new_uuid()), guard.token, primary, notes=notes)
         facts = {"cluster": cluster_id, "instance": str(writer.key), "epoch": published.epoch}
         log.info("recovery.primary_published", extra=facts)
 
-    async def _note(self, record: PublishedPrimary, decision: Decision) -> None:
+    async def _note(self, record: ClusterRecord, decision: Decision) -> None:
         async with self._publishing:
             if (guard := self.node.lease.guard()) is None:
                 return
@@ -335,7 +334,7 @@ class RecoveryApp:
         """
         cluster_id, decisions = self._state.cluster_of(cluster), self.decisions
         due = (key for key in decisions.unsettled() if key not in self._urgent or not self.node.may_act)
-        waits = decisions.dated((wait for key in due for wait in decisions.decide(key).waits), utc_now())
+        waits = decisions.dated((wait for key in due for wait in decisions.decision_for(key).waits), utc_now())
         return decisions.with_gates([wait for wait in waits if cluster_id in ("", wait.blocked.cluster_id)])
 
     def note_refused(self, attempt: Attempt) -> None:
@@ -354,23 +353,19 @@ class RecoveryApp:
 
     def _gate_context(self, finding: Finding, *, with_brake: bool = True) -> GateContext:
         records = self._state.records_about(finding.cluster_id, finding.instance)
-        snapshot, record = self._state.snapshot, self._state.primaries.get(finding.cluster_id)
         return GateContext(
+            cluster=self._policies.cluster(finding.cluster_id, self._state.snapshot),
             leadership=self._state.leadership,
             lease_live=self.node.lease.live,
             policy=self._policies.policy(finding.cluster_id, finding.instance),
             records=records,
             now=utc_now(),
-            superseded=why_superseded(finding, snapshot, record),
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
             registry=self._state.registry,
-            pause=self._state.pause_of(finding.cluster_id, utc_now()),
             brake=self._policies.brake,
             paused_until=self._paused_until() if with_brake else None,
             vetoed=self._detecting.veto(finding),
-            keeps_primary=keeps_primary(finding, snapshot, record),
-            member=self._state.member_at(finding.cluster_id, finding.instance)
-            or self._state.unrecorded.get(finding.instance),
+            unrecorded=self._state.unrecorded.get(finding.instance),
         )
 
     def gates_ahead(self, primary: Instance, observation: Observation) -> list[Closed]:

@@ -9,8 +9,9 @@ from typing import Any
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
-from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
+from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
@@ -66,7 +67,7 @@ def requested_recovery(
     )
 
 
-def adoption(node: RecoveryNode, record: PublishedPrimary, successor: Instance, loss: Loss, owner: str) -> Recovery:
+def adoption(node: RecoveryNode, record: ClusterRecord, successor: Instance, loss: Loss, owner: str) -> Recovery:
     """Return a forced failover whose promotion an operator has already made."""
     now, outcome = utc_now(), "declared the primary by an operator"
     return _new(
@@ -130,7 +131,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
 
 
 def requested_attachment(
-    node: RecoveryNode, kind: RecoveryKind, primary: PublishedPrimary, server: Instance, **origin: str
+    node: RecoveryNode, kind: RecoveryKind, primary: ClusterRecord, server: Instance, **origin: str
 ) -> Recovery:
     """Return a new rejoin or rebuild; `origin` is its `recovery_id` and `started_by`."""
     loss, errant = _as_recorded(primary, server.server_uuid)
@@ -175,7 +176,7 @@ def _new(
     )
 
 
-def _as_recorded(record: PublishedPrimary | None, server_uuid: str) -> tuple[Loss, ExtraTransactions | None]:
+def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, ExtraTransactions | None]:
     """Return what a former primary can have acknowledged, as an unknown loss, and its errant transactions."""
     member = record.member(server_uuid) if record is not None else None
     if member is None:

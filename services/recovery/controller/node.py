@@ -11,9 +11,9 @@ from datetime import timedelta
 from services.recovery.controller.audit import Audit
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member
-from services.recovery.core.situation import Situation
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.ports import (
     Agents,
     Consensus,
@@ -83,22 +83,18 @@ class RecoveryNode:
 
     def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
         """Return the input of a plan for a server, from what this node knows."""
-        situation = Situation(
-            self.policies.topology(), failed, utc_now(), automatic=automatic, has_agent=self.agents.watches(failed)
-        )
-        policy = self.policies.planning(situation.cluster_id)
-        member = self.state.member_at(situation.cluster_id, failed)
-        former_primaries = self.state.former_primaries(situation.cluster_id)
-        return replace(situation, policy=policy, former_primaries=former_primaries).about(member)
+        snapshot, now = self.policies.topology(), utc_now()
+        cluster = self.policies.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
+        return Situation(cluster, failed, now, automatic=automatic, has_agent=self.agents.watches(failed))
 
     async def publish(
         self,
         request_id: str,
         fencing_token: int,
-        primary: PublishedPrimary,
+        primary: ClusterRecord,
         recovery_id: str = "",
-        notes: Sequence[Member] = (),
-    ) -> PublishedPrimary:
+        notes: Sequence[MemberRecord] = (),
+    ) -> ClusterRecord:
         """Write the primary of a cluster into the directory; this node then knows it at once.
 
         The alias may come from a server (`cluster_alias_query`): a hostile one must not get the clients of another

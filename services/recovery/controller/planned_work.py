@@ -1,4 +1,4 @@
-"""Carries out the requests of planned work; the rules are in `core/planned_work`.
+"""Carries out the requests of planned work; the rules are in `core/procedures/planned_work`.
 
 A request reads its clusters and makes their next moves until none is left, or until it has waited long enough. It keeps
 no state, so a client continues on any leader by repeating it.
@@ -16,18 +16,16 @@ from typing import Final
 
 from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.cluster.registry_gates import moment
+from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, ChangeRequest
 from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import RecordUpdate
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
 from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.planned_work import drains, roll
-from services.recovery.core.planned_work.drains import DrainTerms
-from services.recovery.core.planned_work.moves import (
+from services.recovery.core.procedures.planned_work import drains, roll
+from services.recovery.core.procedures.planned_work.drains import DrainTerms
+from services.recovery.core.procedures.planned_work.moves import (
     Change,
     CloseSessions,
     Copy,
@@ -39,6 +37,7 @@ from services.recovery.core.planned_work.moves import (
     Workplace,
 )
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
+from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     DependencyUnavailable,
@@ -204,7 +203,7 @@ class PlannedWorkRequests:
                 if guard is None:
                     raise DependencyUnavailable("recovery", "the lease has just ended")
                 progress.effects += await self._provision(
-                    endpoint, login, place.primary, place.situation.cluster, guard
+                    endpoint, login, place.primary, place.situation.servers, guard
                 )
             if problem := await self._monitoring.discover(endpoint):
                 remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
@@ -408,7 +407,7 @@ class PlannedWorkRequests:
             return f"{move.request.instance} was not changed: {refusal}"
         return "" if change.state.promoted else f"{move.request.instance} was not changed: {change.error}"
 
-    async def _write(self, record: PublishedPrimary, work: PlannedWork) -> None:
+    async def _write(self, record: ClusterRecord, work: PlannedWork) -> None:
         token = self._node.token
         if token is None:
             raise DependencyUnavailable("recovery", "the lease has just ended")
@@ -424,16 +423,16 @@ class PlannedWorkRequests:
         """Read a cluster. The primary is first: its replicas may lack what it executes later."""
         node, record = self._node, self._record(job.cluster_id)
         known = node.situation(self._state.snapshot.known_as(record.endpoint))
+        known = replace(known, cluster=node.policies.cluster(record.cluster_id, known.snapshot))
         primary = await node.executor.read(known.primary, settings=True)
-        others = (server for server in known.cluster if server.key != primary.key)
+        others = (server for server in known.servers if server.key != primary.key)
         readings = (primary, *await asyncio.gather(*(node.executor.read(server, settings=True) for server in others)))
         for reading in readings:
             if reading.reading.last_check_valid:
                 job.marks.setdefault(reading.key, reading)
         waits = (wait.blocked for wait in self._app.waits if wait.blocked.cluster_id == job.cluster_id)
         return Workplace(
-            record,
-            replace(known, snapshot=known.snapshot.with_instances(readings), now=utc_now()),
+            replace(known.with_readings(readings), now=utc_now()),
             self._state.snapshot,
             job.marks,
             self._state.conditions.get(job.cluster_id, ()),
@@ -449,7 +448,7 @@ class PlannedWorkRequests:
         record = self._state.records.get(recovery_id)
         return None if record is None else record.recovery
 
-    def _record(self, cluster: str) -> PublishedPrimary:
+    def _record(self, cluster: str) -> ClusterRecord:
         self._node.require_lease()
         if not self._state.ready:
             raise DependencyUnavailable("recovery", "this node has not read the clusters yet")

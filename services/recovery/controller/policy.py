@@ -16,24 +16,22 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.registry_gates import Brake, brake_of, remedy_of
-from services.recovery.core.cluster.standbys import subclusters_by_key
 from services.recovery.core.model.errors import ObserveOnly
-from services.recovery.core.model.member import EffectKind, Role
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import Consensus
 from services.shared.registry.items import Registry, Scope, author
 from services.shared.registry.policy import (
+    DEFAULT_POLICY,
     Mode,
     Policy,
     effective_policy,
     values_of,
 )
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -57,15 +55,16 @@ class _CachedTopology:
 class Policies:
     """Returns the effective policies from what this node knows."""
 
-    def __init__(self, node_state: NodeState, defaults: PlanningPolicy = DEFAULT_POLICY) -> None:
+    def __init__(self, node_state: NodeState, defaults: Policy = DEFAULT_POLICY) -> None:
         """Use `defaults` where no policy sets a field; no policy can exceed their mode."""
         self._node_state = node_state
         self._defaults = defaults
         self._topology: _CachedTopology | None = None
-        self._cache: dict[tuple[str, InstanceKey | None], PlanningPolicy] = {}
+        self._cache: dict[tuple[str, InstanceKey | None], Policy] = {}
         self._cache_of: Registry | None = None
+        self._hands_off_cache: tuple[Registry, Mapping[InstanceKey, str]] | None = None
 
-    def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> PlanningPolicy:
+    def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
         """Return the policy of a cluster, or of an instance of it; without both, of all clusters."""
         registry, scope = self._node_state.registry, (cluster_id, instance)
         if registry is not self._cache_of:
@@ -95,38 +94,17 @@ class Policies:
             cached = self._topology = replace(cached, snapshot=snapshot, result=result)
         return cached.result
 
-    def planning(self, cluster_id: str) -> PlanningPolicy:
-        policy = replace(self.policy(cluster_id), hands_off=self._hands_off())
-        if (cluster := self._node_state.primaries.get(cluster_id)) is not None and (
-            cluster.upstreams or cluster.partner
-        ):
-            policy = replace(policy, upstreams=cluster.upstreams, partner=cluster.partner)
-        if (entry := self._node_state.primaries.get(cluster_id)) is not None and entry.planned_work.drained:
-            drained = (self._node_state.snapshot.known_as(server.endpoint) for server in entry.planned_work.drained)
-            policy = replace(policy, drained=frozenset(drained))
-        if copying := [member.endpoint for member in (entry.members if entry else ()) if member.role is Role.COPYING]:
-            policy = replace(policy, copying=frozenset(map(self._node_state.snapshot.known_as, copying)))
-        if entry is not None and (inherited := entry.inherited):
-            policy = replace(policy, inherited=inherited)
-        if entry is not None and entry.subclusters:
-            subclusters = subclusters_by_key(entry, self._node_state.snapshot)
-            policy = replace(policy, subclusters=subclusters, active_subcluster=entry.active_subcluster)
-        state = self._node_state.registry.durability.get(cluster_id, policy.remembered)
-        if not state.cluster_id and policy.durability is None:
-            return policy
-        # The intent of a step is replicated before it runs, so a server is listed before it acknowledges.
-        effects = [effect for effect in (entry.effects if entry else ()) if effect.version > state.record_version]
-        times = {
-            kind: {effect.endpoint: effect.write_time for effect in effects if effect.kind is kind}
-            for kind in EffectKind
-        }
-        listed = (*map(key_from_proto, state.acknowledgers), *times[EffectKind.ACKNOWLEDGES])
-        return replace(
-            policy,
-            remembered=state,
-            acknowledgers=frozenset(map(self._node_state.snapshot.known_as, listed)),
-            reassigned=frozenset(times[EffectKind.REASSIGNED]),
-            waits_in_doubt=times[EffectKind.WAIT_IN_DOUBT],
+    def cluster(self, cluster_id: str, snapshot: TopologySnapshot) -> Cluster:
+        """Return a cluster with its present record and policy, and with these readings."""
+        state = self._node_state
+        return Cluster(
+            cluster_id,
+            state.primaries.get(cluster_id),
+            snapshot,
+            self.policy(cluster_id),
+            self._hands_off(),
+            state.registry.durability.get(cluster_id) or pb.DurabilityState(),
+            state.changed_times,
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:
@@ -184,11 +162,15 @@ class Policies:
         return replace(step, outcome="; ".join(filter(None, (step.outcome, refused))))
 
     def _hands_off(self) -> Mapping[InstanceKey, str]:
-        return {
-            scope.instance: f"policy of {scope} is `{mode.value}`, set by {author(policy.written)}"
-            for scope, policy in self._node_state.registry.policies.items()
-            if scope.instance is not None and (mode := values_of(policy).get("mode", Mode.ACT)) is not Mode.ACT
-        }
+        registry = self._node_state.registry
+        if self._hands_off_cache is None or self._hands_off_cache[0] is not registry:
+            reasons = {
+                scope.instance: f"policy of {scope} is `{mode.value}`, set by {author(policy.written)}"
+                for scope, policy in registry.policies.items()
+                if scope.instance is not None and (mode := values_of(policy).get("mode", Mode.ACT)) is not Mode.ACT
+            }
+            self._hands_off_cache = registry, reasons
+        return self._hands_off_cache[1]
 
 
 @dataclass(frozen=True, slots=True)

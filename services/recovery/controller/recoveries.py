@@ -18,17 +18,22 @@ from typing import Any, Final, Self
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.registry_gates import policy_lines
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
-from services.recovery.core.hooks import HookPoint
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member
-from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
+from services.recovery.core.model.hooks import HookPoint
+from services.recovery.core.model.recovery import (
+    AUTOMATIC,
+    PREEMPTED_BY,
+    JournalRecord,
+    Recovery,
+    RecoveryOptions,
+    trace_ids,
+)
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.trace import trace_ids
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode
@@ -208,7 +213,7 @@ class Recoveries:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
 
-    async def publish_adopted(self, recovery: Recovery, primary: PublishedPrimary, notes: Sequence[Member]) -> None:
+    async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
         """Publish a server that an operator has promoted, with a record in the journal that states the loss.
 
         The hooks after a failover are called; this returns when they have ended, or have run for a few seconds. If it
@@ -254,7 +259,7 @@ class Recoveries:
         recovery: Recovery,
         block_period: timedelta = NO_BLOCK,
         registered: asyncio.Future[Recovery] | None = None,
-        notes: Sequence[Member] = (),
+        notes: Sequence[MemberRecord] = (),
     ) -> None:
         """Register a new recovery and run it to its end.
 
@@ -391,17 +396,13 @@ class Recoveries:
         return forbidden if registry is self._node.state.registry and recent else None
 
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
-        policy = self._node.policies.planning(recovery.cluster_id)
-        side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.options)
-        member = self._node.state.member_at(recovery.cluster_id, recovery.failed)
+        node = self._node
         machine = RecoveryMachine(
             recovery,
-            self._node.apply_timeout,
-            policy,
-            side_effects,
-            self._node.state.former_primaries(recovery.cluster_id),
-            has_agent=self._node.agents.watches(recovery.failed),
-            recorded_position=member.had if member is not None else "",
+            node.apply_timeout,
+            node.policies.cluster(recovery.cluster_id, node.state.snapshot),
+            self.side_effects(recovery.cluster_id, recovery.failed, recovery.options),
+            has_agent=node.agents.watches(recovery.failed),
         )
         return RecoveryRunner(self._node, machine, guard)
 

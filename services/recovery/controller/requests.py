@@ -30,11 +30,10 @@ from services.recovery.controller.new_recoveries import (
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
+from services.recovery.core.cluster.record import ClusterRecord, Role
+from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
 from services.recovery.core.cluster.standbys import successor_in
-from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.health.routers import ROUTER_FAILING
-from services.recovery.core.inventory import why_not_cloned
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -51,8 +50,7 @@ from services.recovery.core.model.errors import (
     RecoveryUnknown,
     TooLateToCancel,
 )
-from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
-from services.recovery.core.model.member import Role
+from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
@@ -61,9 +59,11 @@ from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.safety.durability import failover_warnings, why_unattainable
 from services.recovery.core.safety.loss import unbound_warning
-from services.recovery.core.situation import Situation, dead_between, descendants_below
+from services.recovery.core.servers.inventory import why_not_cloned
 from services.recovery.core.steps.operations import Clone
+from services.recovery.health.routers import ROUTER_FAILING
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
@@ -303,12 +303,11 @@ class Requests:
         situation = await self._refresh(self._instance(instance))
         return await self._plan_copy(replace(situation, primary_donor=primary_donor), cluster_id)
 
-    async def plan_rebuild_as_member(self, server: Instance, record: PublishedPrimary) -> Plan:
+    async def plan_rebuild_as_member(self, server: Instance, record: ClusterRecord) -> Plan:
         """Return the plan for a server of another cluster, as if it were a detached, read-only member of this one."""
         member = replace(server, cluster_id=record.cluster_id, read_only=True, channels=())
         situation = self._node.situation(self._state.snapshot.known_as(record.endpoint))
-        situation = replace(situation, failed=server.key, snapshot=situation.snapshot.with_instances([member]))
-        return await self._plan_copy(situation.about(None), record.cluster_id)
+        return await self._plan_copy(replace(situation.with_readings([member]), failed=server.key), record.cluster_id)
 
     async def _plan_copy(self, situation: Situation, cluster_id: str) -> Plan:
         primary, situation = self._state.primaries.get(cluster_id), replace(situation, kind=RecoveryKind.REBUILD)
@@ -322,14 +321,14 @@ class Requests:
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""
-        server, member = situation.failed, self._state.member_at(situation.cluster_id, situation.failed)
-        if situation.kind is RecoveryKind.REJOIN and member is not None and member.role is Role.COPYING:
+        server, cluster = situation.failed, situation.cluster
+        if situation.kind is RecoveryKind.REJOIN and cluster.role_of(server) is Role.COPYING:
             reason = (  # Its GTIDs prove nothing about its tables.
                 f"a copy to {server} was not completed: `primacy rebuild {server}`;"
                 " if you have restored it since, start its replication by SQL"
             )
             return refused(situation, (), PlanRefusal.VETO, reason)
-        listed = self._state.primaries.get(situation.cluster_id)
+        listed = cluster.record
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
         snapshot = situation.snapshot
         if present is not None and present in snapshot.instances:
@@ -340,8 +339,11 @@ class Requests:
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
             reason = f"another server has the address of the primary {listed.endpoint}: see `primacy blockers`"
             return refused(situation, (), PlanRefusal.VETO, reason)
-        errant = member.errant if member is not None else None
-        return self._dry_run(replace(situation, snapshot=snapshot, target=present, extra=errant))
+        member = cluster.member_at(server)
+        errant = member.record.errant if member is not None else None
+        return self._dry_run(
+            replace(situation, cluster=replace(cluster, snapshot=snapshot), target=present, extra=errant)
+        )
 
     def primary_key(self, cluster: str) -> InstanceKey:
         """Return the endpoint of the primary of a cluster, given its ID, its alias or a member."""
@@ -420,7 +422,7 @@ class Requests:
         while True:
             known = self._node.situation(self._instance(primary).key, automatic=True)
             policy = replace(known.policy, durability=durability or known.policy.durability)
-            situation = replace(known, kind=RecoveryKind.RECONCILE, policy=policy)
+            situation = replace(known.with_policy(policy), kind=RecoveryKind.RECONCILE)
             if not known.primary.reading.has_failed:
                 situation = await with_configuration(situation, self._node.executor)
             if not (obstacle := why_unattainable(situation)):
@@ -461,7 +463,8 @@ class Requests:
         primary = await self._node.executor.read(known)
         others = await asyncio.gather(*(self._node.executor.read(server) for server in _affected(snapshot, known)))
         primaries = (primary,) if primary.reading.last_check_valid else ()
-        return replace(self._node.situation(known.key), snapshot=snapshot.with_instances((*primaries, *others)))
+        situation, newest = self._node.situation(known.key), snapshot.with_instances((*primaries, *others))
+        return replace(situation, cluster=replace(situation.cluster, snapshot=newest))
 
     async def plan_change(self, request: ChangeRequest) -> ChangePlan:
         """Plan a topology change from new readings of the servers, without changing anything."""
@@ -469,20 +472,10 @@ class Requests:
         self._require_epoch(instance.cluster_id, request.expected_epoch)
         target = None if request.target is None else self._instance(request.target).key
         request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
-        entry = self._state.primaries.get(instance.cluster_id)
-        planning = self._policies.planning(instance.cluster_id)
-        context = ChangeContext(
-            snapshot,
-            request,
-            entry.endpoint if entry is not None else None,
-            policy=planning,
-            former_primaries=self._state.former_primaries(instance.cluster_id),
-            claimed=tuple(member.endpoint for member in entry.members if member.role is Role.CLAIMED) if entry else (),
-            member=self._state.member_at(instance.cluster_id, instance.key),
-        )
+        context = ChangeContext(self._policies.cluster(instance.cluster_id, snapshot), request)
         for group in affected(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))
-            context = replace(context, snapshot=context.snapshot.with_instances(read))
+            context = replace(context, cluster=context.cluster.with_readings(read))
         if request.kind is ChangeKind.INJECT_EMPTY:
             try:
                 request = replace(request, gtid_set=str(transactions_to_inject(context)))

@@ -19,13 +19,12 @@ from typing import Any, Final, NoReturn, TypeVar
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import complete_fence, rescue
-from services.recovery.core.cluster.record import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
+from services.recovery.core.cluster.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
 from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
-from services.recovery.core.hooks import HookCall
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, Role
+from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
@@ -149,7 +148,6 @@ class RecoveryRunner:
         self._guard = guard
         self._newest = CurrentReadings(node.policies.topology, node.executor)
         self._now = SteadyClock().utc_now
-        self._first_record = self._record_of_cluster
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
         self._results: asyncio.Queue[StepResult | Instance] = asyncio.Queue()
@@ -167,7 +165,7 @@ class RecoveryRunner:
         return self._machine.recovery
 
     async def register(
-        self, block_period: timedelta, policy_revision: int = 0, notes: Sequence[Member] = ()
+        self, block_period: timedelta, policy_revision: int = 0, notes: Sequence[MemberRecord] = ()
     ) -> Actions:
         """Start a new recovery and register it with its first steps; return the next actions.
 
@@ -185,7 +183,7 @@ class RecoveryRunner:
             self._release()
             raise
 
-    async def _register(self, block_period: timedelta, policy_revision: int, notes: Sequence[Member]) -> Actions:
+    async def _register(self, block_period: timedelta, policy_revision: int, notes: Sequence[MemberRecord]) -> Actions:
         snapshot, recovery = self._newest.snapshot(), self._machine.recovery
         failed = snapshot.instances.get(recovery.failed)
         if failed is not None and recovery.change is None:
@@ -262,11 +260,11 @@ class RecoveryRunner:
         if stopped is not None:  # Before Python 3.11.4, `except*` wraps what its block raises in another group.
             raise stopped
         recovery = self._machine.recovery
-        notes = notes_of_end(self._first_record, self._record_of_cluster, self._machine.run)
+        notes = notes_of_end(self._record_of_cluster, self._machine.run)
         record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))
         state = self._node.state
         if state.member_at(recovery.cluster_id, recovery.failed) is None:
-            known = state.unrecorded.get(recovery.failed, Member("", recovery.failed, Role.REPLICA))
+            known = state.unrecorded.get(recovery.failed, MemberRecord("", recovery.failed, Role.REPLICA))
             state.unrecorded[recovery.failed] = with_back_off(known, recovery, self._now())
         log.info("recovery.closed", extra={**_facts(recovery), "state": recovery.state.value, "error": recovery.error})
         return record
@@ -480,11 +478,11 @@ class RecoveryRunner:
         recovery_id, successor = recovery.recovery_id, recovery.successor
         assert successor is not None
         alias, server_uuid = recovery.cluster_alias, recovery.successor_server_uuid
-        primary = PublishedPrimary(recovery.cluster_id, alias, successor, server_uuid, epoch=0)
+        primary = ClusterRecord(recovery.cluster_id, alias, successor, server_uuid, epoch=0)
         # One request ID for all attempts of all leaders, so that the primary is published only once.
         request_id = str(uuid.uuid5(uuid.UUID(recovery_id), str(successor)))
         token, publish, run = self._guard.token, self._node.publish, self._machine.run
-        notes = notes_of_publication(self._record_of_cluster, run.situation().cluster, run.successor, recovery)
+        notes = notes_of_publication(self._record_of_cluster, run.situation().servers, run.successor, recovery)
         published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
         if published.recovery_id != recovery_id:
             outcome = f"{published.endpoint} stays the primary of epoch {published.epoch}"
@@ -516,11 +514,11 @@ class RecoveryRunner:
         await self._repeat(lambda: self._node.consensus.record(recovery, actions.record, notes), begins=begins)
 
     @property
-    def _record_of_cluster(self) -> PublishedPrimary | None:
+    def _record_of_cluster(self) -> ClusterRecord | None:
         return self._node.state.primaries.get(self.recovery.cluster_id)
 
-    def _notes_of(self, steps: Sequence[Step]) -> list[Member]:
-        return notes_of_steps(self._first_record, self._machine.run, steps)
+    def _notes_of(self, steps: Sequence[Step]) -> list[MemberRecord]:
+        return notes_of_steps(self._machine.run, steps)
 
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())

@@ -16,10 +16,9 @@ from typing import Final, Generic, TypeVar
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.core.cluster.attempts import EVERY, RecoveryFilter
-from services.recovery.core.cluster.record import member_at
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.model.errors import RecoveryUnknown
-from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Member, Pause
+from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
@@ -60,7 +59,7 @@ class NodeState:
     leadership: ConsensusLeader = field(default_factory=ConsensusLeader)
     findings: dict[InstanceKey, Finding] = field(default_factory=dict)
     records: dict[str, JournalRecord] = field(default_factory=dict)
-    primaries: dict[str, PublishedPrimary] = field(default_factory=dict)
+    primaries: dict[str, ClusterRecord] = field(default_factory=dict)
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     staleness: timedelta | None = None
@@ -68,7 +67,7 @@ class NodeState:
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
     recovery_events: Counter[str] = field(default_factory=Counter)
-    unrecorded: dict[InstanceKey, Member] = field(default_factory=dict)
+    unrecorded: dict[InstanceKey, MemberRecord] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
     on_begin: Callable[[JournalRecord], None] = lambda _: None
     on_end: Callable[[JournalRecord], None] = lambda _: None
@@ -235,14 +234,14 @@ class NodeState:
         names |= {key: entry.alias for key, entry in self.registry.names.items()}
         return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
 
-    def alias_of(self, record: PublishedPrimary) -> str:
+    def alias_of(self, record: ClusterRecord) -> str:
         """Return the present alias of a cluster, which may be newer than that of its record."""
         named, cluster = self.registry.names.get(record.cluster_id), self.snapshot.clusters.get(record.cluster_id)
         if named is not None:
             return named.alias
         return self.lasting_alias(record.cluster_id, cluster.alias) if cluster is not None else record.alias
 
-    def with_subcluster(self, name: str) -> PublishedPrimary | None:
+    def with_subcluster(self, name: str) -> ClusterRecord | None:
         """Return the record that has a subcluster with this name."""
         return next((record for record in self.primaries.values() if name in record.subclusters), None)
 
@@ -254,7 +253,7 @@ class NodeState:
         holder = self.with_subcluster(name)
         return self.cluster_of(name) if holder is None else holder.cluster_id
 
-    def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
+    def change_primaries(self, primaries: Iterable[ClusterRecord], *, first: bool) -> None:
         """Apply new directory entries, all of them if `first`; an older one never replaces a newer one."""
         primaries = tuple(primaries)
         if first:
@@ -277,7 +276,7 @@ class NodeState:
                 if known is not None:
                     self._note_new_record(known, primary)
 
-    def _note_new_record(self, before: PublishedPrimary, record: PublishedPrimary) -> None:
+    def _note_new_record(self, before: ClusterRecord, record: ClusterRecord) -> None:
         if before.pause != record.pause:
             self._gate_times[record.cluster_id] = utc_now()
         if before.epoch != record.epoch:
@@ -288,13 +287,14 @@ class NodeState:
         """Return when a downtime, the pause, a policy or a setting of a cluster last changed; None = not seen."""
         return max(filter(None, map(self._gate_times.get, (_WHOLE, cluster_id))), default=None)
 
-    def member_of_other(self, cluster_id: str, server_uuid: str) -> Member | None:
+    def member_of_other(self, cluster_id: str, server_uuid: str) -> MemberRecord | None:
         """Return a server as the record of another cluster has it."""
         record = self.primaries.get(self._cluster_ids.get(server_uuid, ""))
         return record.member(server_uuid) if record is not None and record.cluster_id != cluster_id else None
 
-    def member_at(self, cluster_id: str, endpoint: InstanceKey) -> Member | None:
-        return member_at(self.primaries.get(cluster_id), self.snapshot, endpoint)
+    def member_at(self, cluster_id: str, endpoint: InstanceKey) -> MemberRecord | None:
+        record = self.primaries.get(cluster_id)
+        return None if record is None else record.member_at(self.snapshot, endpoint)
 
     def change_registry(self, registry: Registry, *, complete: bool) -> None:
         """Replace the registry data; it must not be used until it is `complete`."""
@@ -338,15 +338,6 @@ class NodeState:
         """Return the recoveries of a cluster, oldest first."""
         records = sorted(map(self.records.__getitem__, self._about.get(cluster_id, ())), key=_age)
         return [record.recovery for record in records]
-
-    def former_primaries(self, cluster_id: str) -> frozenset[InstanceKey] | None:
-        """Return the members that must not take writes; None: the cluster has no record."""
-        record = self.primaries.get(cluster_id)
-        if record is None:
-            return None
-        return frozenset(
-            self.snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED
-        )
 
     def lasting_alias(self, cluster_id: str, alias: str) -> str:
         """Return the alias of a cluster for records and the directory.
@@ -474,7 +465,7 @@ def _age(record: JournalRecord) -> tuple[datetime, str]:
     return record.register_time or record.recovery.start_time or earliest, record.recovery.recovery_id
 
 
-def _announced(primary: PublishedPrimary) -> object:
+def _announced(primary: ClusterRecord) -> object:
     """Return the part of a record that publishers announce; a change of members alone must not wake them."""
     return (
         primary.alias,

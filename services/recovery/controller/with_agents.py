@@ -6,10 +6,10 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.agents import AgentFailed, search_start
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import executed, has_own_transactions, union
+from services.recovery.core.servers.agents import AgentFailed, search_start
+from services.recovery.core.servers.positions import executed, has_own_transactions, union
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
@@ -25,8 +25,8 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
     assert server is not None
     responded = by_sql if isinstance(by_sql, FenceResult) else None
     if by_sql.done and not (responded and responded.still_written and command.kills):
-        with suppress(AgentFailed):  # Replicas may need its transactions. The gate also opens by itself.
-            await agents.open_gate(server.key, guard)
+        with suppress(AgentFailed):  # Replicas may need its transactions. The port also opens by itself.
+            await agents.unblock_port(server.key, guard)
         return by_sql
     if not command.by_agent:
         return by_sql

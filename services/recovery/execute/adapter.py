@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from datetime import timedelta
 from typing import Any, Protocol
 
-from services.recovery.core.inventory import TableChange
+from services.recovery.core.servers.inventory import TableChange
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export

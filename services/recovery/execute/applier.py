@@ -24,7 +24,14 @@ from typing import Final
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.positions import applied_all, by_position, channel_from, executed, missing, unapplied
+from services.recovery.core.servers.positions import (
+    applied_all,
+    by_position,
+    channel_from,
+    executed,
+    missing,
+    unapplied,
+)
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
 from services.recovery.core.steps.command import StepResult

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.positions import applied_all, by_position, channel_from, executed, missing, received
+from services.recovery.core.servers.positions import applied_all, by_position, channel_from, executed, missing, received
 from services.recovery.core.steps.apply import ApplyCommand
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.applier import (

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.positions import channel_from
-from services.recovery.core.replicate_from import configured_delay
+from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.replicate_from import configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
 from services.recovery.core.steps.command import StepResult

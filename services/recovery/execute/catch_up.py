@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import applied_all, by_position, channel_from, executed, missing
+from services.recovery.core.servers.positions import applied_all, by_position, channel_from, executed, missing
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.catch_up import CatchUpCommand
 from services.recovery.core.steps.command import StepResult

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.positions import applied_all, channel_from, executed, missing
-from services.recovery.core.replicate_from import UNKNOWN_HOST, endpoint_for
+from services.recovery.core.servers.positions import applied_all, channel_from, executed, missing
+from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, endpoint_for
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import ChangeSource, StartReplica
 from services.recovery.execute.waiting import polls

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from services.recovery.core.positions import applied_all
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.servers.positions import applied_all
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (
     InstallSemiSync,

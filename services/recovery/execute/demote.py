@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.positions import channel_from
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import ChangeSource
 from services.recovery.execute.interpreter import copied_channel

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.positions import channel_from, kept, salvage
+from services.recovery.core.servers.positions import channel_from, kept, salvage
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.detach import detach_operations

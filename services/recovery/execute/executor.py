@@ -19,15 +19,15 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
 
+from services.recovery.core.cluster.situation import unreadable
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import Step, StepState
-from services.recovery.core.positions import by_position
 from services.recovery.core.procedures.changes.context import ServerDetails
-from services.recovery.core.situation import unreadable
+from services.recovery.core.servers.inventory import Table
+from services.recovery.core.servers.positions import by_position
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.apply import ApplyCommand
 from services.recovery.core.steps.attach import AttachCommand

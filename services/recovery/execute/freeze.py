@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
+from services.recovery.core.servers.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log

@@ -12,8 +12,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.positions import applied_all, channel_from
-from services.recovery.core.replicate_from import UNKNOWN_HOST, changed_settings
+from services.recovery.core.servers.positions import applied_all, channel_from
+from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, changed_settings
 from services.recovery.core.steps.operations import (
     ChangeSource,
     ExpectPassword,

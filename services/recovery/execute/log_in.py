@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import channel_from
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.log_in import is_visit
 from services.recovery.core.steps.operations import WaitForTransactions

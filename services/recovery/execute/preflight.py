@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import channel_from
 from services.recovery.core.safety.loss import unbound_warning
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.preflight import PreflightResult
 from services.recovery.execute.privileged_clients import note_privileged_clients

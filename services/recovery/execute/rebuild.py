@@ -8,7 +8,9 @@ from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.inventory import (
+from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.step import StepState
+from services.recovery.core.servers.inventory import (
     Inventory,
     Table,
     differences,
@@ -19,8 +21,6 @@ from services.recovery.core.inventory import (
     why_not_cloned,
     with_parents,
 )
-from services.recovery.core.model.errors import HoldOver
-from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, PrepareCommand

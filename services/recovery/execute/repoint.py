@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import applied_all, channel_from
-from services.recovery.core.replicate_from import changed_settings, configured_delay
+from services.recovery.core.servers.positions import applied_all, channel_from
+from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import ChangeSource, SetSemiSync, StartReplica, StopReplica

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
-from services.recovery.core.positions import executed, missing, union, without
+from services.recovery.core.servers.positions import executed, missing, union, without
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import Operation, StartReplica, StartRescue, StopReplica, Threads
 from services.recovery.core.steps.rescue import RescueCommand

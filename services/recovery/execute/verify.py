@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.positions import channel_from
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.repoint import ErrantResult
 from services.recovery.core.steps.verify import VerifyCommand

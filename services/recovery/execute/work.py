@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
-from services.recovery.core.replicate_from import endpoint_for
+from services.recovery.core.servers.replicate_from import endpoint_for
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.operations import (
     AdmitWrites,

@@ -11,7 +11,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.recovery_pb2 import Loss
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.health.verdict import is_explained_by, type_name, verdict_of
+from services.recovery.health.verdict import is_explained_by, type_name, verdict_of
 from services.recovery.integrations.reporter import PREFIX
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.telemetry import add_gauge

@@ -16,14 +16,14 @@ from opentelemetry.metrics import Histogram, Meter, Observation
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.hooks import HookCall, HookOutcome
+from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import JournalRecord, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery, trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.trace import detection_of, trace_ids, trace_of
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.traces.spans import detection_of, trace_of
 from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.spans import PastSpan

@@ -24,18 +24,11 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
 from services.recovery.core.cluster.attempts import Attempt
+from services.recovery.core.cluster.record import ClusterRecord, Drain, EffectKind, MemberRecord, Pause, ServerEffect
 from services.recovery.core.cluster.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
-from services.recovery.core.model.finding import (
-    BlockedFinding,
-    ConsensusLeader,
-    Drain,
-    Finding,
-    GateState,
-    PublishedPrimary,
-)
-from services.recovery.core.model.member import EffectKind, Member, Pause, ServerEffect
+from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
     CandidateVerdict,
@@ -301,7 +294,7 @@ _interruption_from_proto = mapping(StoredInterruption, journal_pb2.Stop)[1]
 _acknowledgement_from_proto = mapping(Acknowledgement, journal_pb2.Acknowledgement, without=("log_index",))[1]
 mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
-    PublishedPrimary,
+    ClusterRecord,
     primary_pb2.Primary,
     names=dict.fromkeys(
         ("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work", "effects", "merged_into"),
@@ -312,7 +305,7 @@ _primary_from_proto = mapping(
 _OPAQUE: Final = ("failed_kind", "acknowledged", "errant")
 """The fields of a member that consensus stores without knowing their types."""
 _member_to_proto, _member_from_proto = mapping(
-    Member, cluster_pb2.ClusterMember, names=dict.fromkeys(_OPAQUE, ""), without=_OPAQUE
+    MemberRecord, cluster_pb2.ClusterMember, names=dict.fromkeys(_OPAQUE, ""), without=_OPAQUE
 )
 _effect_from_proto = mapping(ServerEffect, cluster_pb2.ServerEffect)[1]
 _effect_number = enum_mapping(EffectKind, cluster_pb2.ServerEffect.Kind.DESCRIPTOR)[0]
@@ -390,7 +383,7 @@ _STANDINGS: Final = {
 }
 
 
-def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
+def primary_from_proto(message: journal_pb2.ClusterRecord) -> ClusterRecord:
     return _primary_from_proto(
         message.primary,
         version=message.version,
@@ -405,7 +398,7 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
     )
 
 
-def member_from_proto(message: cluster_pb2.ClusterMember) -> Member:
+def member_from_proto(message: cluster_pb2.ClusterMember) -> MemberRecord:
     acknowledged, errant = message.acknowledged, message.errant
     return _member_from_proto(
         message,
@@ -423,7 +416,7 @@ def upstreams_to_proto(upstreams: Iterable[Upstream] | None) -> journal_pb2.Upst
     return None if upstreams is None else journal_pb2.UpstreamList(upstreams=map(upstream_to_proto, upstreams))
 
 
-def promotion_to_proto(primary: PublishedPrimary, record: JournalRecord | None) -> health_pb2.Promotion:
+def promotion_to_proto(primary: ClusterRecord, record: JournalRecord | None) -> health_pb2.Promotion:
     """Return the promotion of a primary; `record` is that of its recovery, None = the journal no longer has it."""
     promotion = health_pb2.Promotion(recovery_id=primary.recovery_id, publish_time=time_to_proto(primary.publish_time))
     if record is not None:
@@ -433,12 +426,12 @@ def promotion_to_proto(primary: PublishedPrimary, record: JournalRecord | None) 
     return promotion
 
 
-def roles_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:
+def roles_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.ClusterMember]:
     """Return members for clients, without the fields that only the decision needs."""
     return [_member_to_proto(replace(member, process=0, position="")) for member in members]
 
 
-def members_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:
+def members_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.ClusterMember]:
     """Return members as messages. A position that is too long becomes unknown, so that the role is still stored."""
     messages = []
     for member in members:

@@ -226,6 +226,11 @@ def end_of(span: pb.Downtime) -> datetime:
     return span.end_time.ToDatetime(UTC)
 
 
+def moment(time: datetime) -> str:
+    """Return a time in UTC as part of a sentence."""
+    return f"{time:%Y-%m-%d %H:%M:%S} UTC"
+
+
 def author(written: pb.Written) -> str:
     """Return who wrote an item, with the reason."""
     owner = written.owner or "an unknown caller"

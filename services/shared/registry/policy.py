@@ -7,11 +7,12 @@ the option of `primacy policy set` and the output follow from these.
 from __future__ import annotations
 
 import enum
+import ipaddress
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
@@ -111,6 +112,10 @@ class Policy:
     def is_strict(self) -> bool:
         return self.durability is not None and self.durability.is_strict
 
+    def ignores(self, key: InstanceKey) -> str:
+        """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""
+        return next((item for item in self.promotion_ignore_hosts if _matches(item, key)), "")
+
     def scope_of(self, name: str) -> Scope | None:
         """Return the scope whose policy sets a field; None if it has its default."""
         return Scope.of(self.sources[name]) if name in self.sources else None
@@ -121,7 +126,7 @@ class Policy:
         return "the default" if source is None else f"the policy of {Scope.of(source)}, set by {author(source.written)}"
 
 
-PolicyT = TypeVar("PolicyT", bound=Policy)
+DEFAULT_POLICY: Final = Policy()
 
 FIELDS: Final = {declared.name: declared for declared in fields(Policy) if declared.metadata}
 """The fields that operators set, by name."""
@@ -164,8 +169,8 @@ def stored_policy(**values: Any) -> pb.Policy:
 
 
 def effective_policy(
-    policies: Mapping[Scope, pb.Policy], defaults: PolicyT, cluster_id: str, instance: InstanceKey | None = None
-) -> PolicyT:
+    policies: Mapping[Scope, pb.Policy], defaults: Policy, cluster_id: str, instance: InstanceKey | None = None
+) -> Policy:
     """Return the policy of an instance, a cluster or the fleet: each field from the narrowest scope that sets it.
 
     The mode of `defaults` is an upper limit: a node that was started in mode `observe` never acts.
@@ -229,3 +234,11 @@ def value_text(value: object) -> str:
             return next(whole, f"{seconds:g} s")
         case _:
             return str(value)
+
+
+def _matches(item: str, key: InstanceKey) -> bool:
+    try:
+        ipaddress.ip_address(item)
+    except ValueError:
+        return re.search(item, str(key)) is not None
+    return item == key.host

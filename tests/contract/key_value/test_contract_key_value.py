@@ -11,8 +11,8 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
-from services.recovery.core.key_value_entries import StoreAddress, StoredEntries, Write, announcements
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.integrations.publish.key_value_entries import StoreAddress, StoredEntries, Write, announcements
 from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
 from services.recovery.integrations.publish.stores import StoreAccess, StorePublisher, open_store
 from services.shared.topology.key import InstanceKey
@@ -59,7 +59,7 @@ async def test_key_that_is_not_there_says_nothing(store: KeyValueStore) -> None:
 
 
 async def test_check_before_a_switchover_writes_without_changing_a_value(store: KeyValueStore) -> None:
-    primaries = {"c1": PublishedPrimary("c1", "checked", InstanceKey("db1", 3306), "u1", epoch=1, log_index=10)}
+    primaries = {"c1": ClusterRecord("c1", "checked", InstanceKey("db1", 3306), "u1", epoch=1, log_index=10)}
     resolver, interval = FakeResolver({}), timedelta(hours=1)
     publisher = StorePublisher(store, resolver.addresses, "mysql", lambda: announcements(primaries, {}), interval)
     await publisher.publish("c1")

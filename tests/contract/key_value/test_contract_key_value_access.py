@@ -13,8 +13,8 @@ from typing import Any, Final
 import grpc
 import pytest
 
-from services.recovery.core.key_value_entries import StoreAddress, Write
 from services.recovery.integrations.publish.etcd import EtcdAccount, message_class
+from services.recovery.integrations.publish.key_value_entries import StoreAddress, Write
 from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
 from services.recovery.integrations.publish.stores import StoreAccess, open_store
 from tests.support.certificates import Authority, Certificate

@@ -116,7 +116,7 @@ async def test_only_a_current_request_for_that_very_process_kills_it(lab: Lab, t
         await eventually(lambda: not server.running, within=10)
 
 
-async def test_a_gate_admits_only_nodes_and_opens_by_itself_after_the_death_of_the_agent(
+async def test_a_blocked_port_admits_only_nodes_and_opens_by_itself_after_the_death_of_the_agent(
     lab: Lab, tmp_path: Path
 ) -> None:
     async with scripted(lab, tmp_path) as (node, agent):

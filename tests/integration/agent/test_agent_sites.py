@@ -1,4 +1,4 @@
-"""Agents on hosts of their own, with TLS: the virtual IP, the gate, and a frozen disk."""
+"""Agents on hosts of their own, with TLS: the virtual IP, the firewall, and a frozen disk."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def successor_of(sites: Sites, old: Server) -> Server:
     return (await eventually(other, within=60))[0]
 
 
-async def test_a_virtual_ip_follows_the_directory_and_a_gate_holds_a_restarted_primary() -> None:
+async def test_a_virtual_ip_follows_the_directory_and_a_blocked_port_holds_a_restarted_primary() -> None:
     async def all_reach(server: Server) -> None:
         for address in VIRTUAL_IPS:
             await eventually(lambda: reaches(sites, address, server), within=4, retry_on=SQL_ERRORS)  # noqa: B023
@@ -104,7 +104,7 @@ async def test_a_switchover_is_refused_until_the_virtual_ip_can_move_and_ends_wh
         assert await reaches(sites, VIRTUAL_IPS[0], target)
 
 
-async def test_a_gate_holds_privileged_clients_until_a_read_only_former_primary_is_fenced() -> None:
+async def test_a_blocked_port_holds_privileged_clients_until_a_read_only_former_primary_is_fenced() -> None:
     layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
     async with deploy(layout) as sites:
         await sites.run_agents(sites.servers)
@@ -114,7 +114,7 @@ async def test_a_gate_holds_privileged_clients_until_a_read_only_former_primary_
         await successor_of(sites, first)
         await sites.require(f"policy set {CLUSTER} --no-rejoin-automatically --reason test")
         start_time = time.time()
-        start = asyncio.create_task(first.start())  # Its own check must pass the gate too.
+        start = asyncio.create_task(first.start())  # Its own check must pass the firewall too.
         await sites.require(f"discover {first}")
         await start
 

@@ -7,9 +7,9 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.health.accounts import ReplicationUser, select_replication_users
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.health.accounts import ReplicationUser, select_replication_users
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, accounts_script, missing_privileges
 from services.shared.topology.key import InstanceKey

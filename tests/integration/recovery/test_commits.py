@@ -15,13 +15,12 @@ from pymysql.constants.COMMAND import COM_QUERY
 
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.policy import DEFAULT_POLICY
 from services.recovery.core.steps.block import block_step
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import fence_step, lock_out_step
 from services.recovery.core.steps.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule
 from tests.support.eventually import eventually

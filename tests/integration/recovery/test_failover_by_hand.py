@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.hooks import HookPoint
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import JournalRecord, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.topology.instance import Instance

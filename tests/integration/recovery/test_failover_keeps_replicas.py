@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.positions import received
+from services.recovery.core.servers.positions import received
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.inventory import Inventory, differences, stores_rows, unexplained, with_parents
+from services.recovery.core.servers.inventory import Inventory, differences, stores_rows, unexplained, with_parents
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.export.table_changes import table_changes
 from services.shared.mysql.connect import ConnectionSettings

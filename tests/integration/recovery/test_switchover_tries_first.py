@@ -16,15 +16,14 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.shared.registry.policy import Durability
+from services.shared.registry.policy import DEFAULT_POLICY, Durability, Policy
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import execute_unlogged, is_replicating, switch_gtid_off
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 
-STRICT = replace(DEFAULT_POLICY, durability=Durability.STRICT, remembered=DurabilityState(strict=True, wait_count=1))
+STRICT = replace(DEFAULT_POLICY, durability=Durability.STRICT)
 DRAINING = replace(DEFAULT_POLICY, client_drain_timeout=timedelta(milliseconds=300))
 
 
@@ -35,11 +34,13 @@ async def world(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[LabWo
     world.executor.stop()
 
 
-async def switch_over(world: LabWorld, policy: PlanningPolicy = DEFAULT_POLICY, **options: object) -> Recovery:
+async def switch_over(world: LabWorld, policy: Policy = DEFAULT_POLICY, **options: object) -> Recovery:
     await world.look()
     recovery = new_recovery(key_of(world.fleet["p"]), 7, RecoveryKind.SWITCHOVER)
     wanted = replace(RecoveryOptions(key_of(world.fleet["r1"])), **options)  # type: ignore[arg-type]
-    return await world.execute(replace(recovery, recovery_id=str(uuid.uuid4()), options=wanted), policy)
+    remembered = DurabilityState(strict=True, wait_count=1) if policy.is_strict else DurabilityState()
+    recovery = replace(recovery, recovery_id=str(uuid.uuid4()), options=wanted)
+    return await world.execute(recovery, policy, remembered=remembered)
 
 
 async def set_account(server: LabInstance, state: str) -> None:

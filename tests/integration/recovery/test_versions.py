@@ -13,11 +13,11 @@ from services.discovery.core.model import ProbeDepth
 from services.discovery.probe.session import Session
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.inspection import queries
 from services.shared.mysql.results import Columns
+from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.runtime.clock import SteadyClock, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
@@ -109,7 +109,7 @@ async def test_fleet_is_upgraded_server_by_server(lab: Lab) -> None:
         await insert(r1, 3)
         await eventually(lambda: all_have(fleet, 1, 2, 3), within=10)
 
-        policy = PlanningPolicy(lower_replica_version_allowed=True)
+        policy = Policy(lower_replica_version_allowed=True)
         upgraded = await execute(node_state, r1, RecoveryKind.SWITCHOVER, policy, options=RecoveryOptions(key_of(r2)))
         assert upgraded.state is RecoveryState.SUCCEEDED, told(upgraded)
         await insert(r2, 4)
@@ -148,7 +148,7 @@ async def execute(
     node_state: LabWorld,
     failed: LabInstance,
     kind: RecoveryKind,
-    policy: PlanningPolicy = DEFAULT_POLICY,
+    policy: Policy = DEFAULT_POLICY,
     **facts: object,
 ) -> Recovery:
     recovery = replace(new_recovery(key_of(failed), 7, kind), recovery_id=str(uuid.uuid4()), **facts)  # type: ignore[arg-type]

@@ -15,7 +15,7 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.key_value_entries import StoreAddress, Write
+from services.recovery.integrations.publish.key_value_entries import StoreAddress, Write
 from services.recovery.integrations.publish.ports import KeyValueStore
 from services.recovery.integrations.publish.stores import StoreAccess, open_store
 from tests.support.eventually import eventually

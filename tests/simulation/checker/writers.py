@@ -28,18 +28,18 @@ class Writers:
         """The first of the consecutive writes of each server that it should have refused."""
         self._strict_clusters: set[Cluster] = set()
         """Those that have met their strict policy."""
-        self._gated: dict[Server, int] = {}
+        self._blocked: dict[Server, int] = {}
         """Replaced primaries whose agents have blocked their ports, each with the start of its host."""
 
     def is_writing(self, server: Server) -> bool:
         return self._truth.world.now_s - self._written_s.get(server, 0) < _WRITING_S
 
     def on_replaced(self, server: Server) -> None:
-        if server.gate_until_s > self._truth.world.now_s:
-            self._gated[server] = server.boot_id
+        if server.blocked_until_s > self._truth.world.now_s:
+            self._blocked[server] = server.boot_id
 
     def on_attached_or_opened(self, server: Server) -> None:
-        self._gated.pop(server, None)
+        self._blocked.pop(server, None)
 
     def judge(self, cluster: Cluster, write: Write, *, may_write: bool) -> None:
         """Judge a write; `may_write`: its server is the primary, or primacy is promoting it."""
@@ -51,7 +51,7 @@ class Writers:
         if may_write and not lacking:
             self._judge_durability(cluster, write)
         elif write.origin is not Origin.PERSON and (server is cluster.published or server not in cluster.strays):
-            self._judge_gate(write)
+            self._judge_blocked_port(write)
             self._judge_reaction(cluster, write, len(lacking))
 
     def judge_settings(self, cluster: Cluster) -> None:
@@ -79,9 +79,9 @@ class Writers:
             violation = Violation.TWO_WRITERS if self.is_writing(cluster.rightful) else Violation.UNFENCED_WRITER
             truth.tally.violate(violation, f"{server} acknowledges writes, although {cluster.rightful} has replaced it")
 
-    def _judge_gate(self, write: Write) -> None:
+    def _judge_blocked_port(self, write: Write) -> None:
         server = write.server
-        was_unblocked = self._gated.get(server) == server.boot_id and not server.gate_until_s
+        was_unblocked = self._blocked.get(server) == server.boot_id and not server.blocked_until_s
         if was_unblocked and write.origin is Origin.START and write.time_s - server.start_s < _GATED_S:
             evidence = f"the port of the replaced primary {server} was unblocked before its fence"
             self._truth.tally.violate(Violation.UNFENCED_WRITER, evidence)

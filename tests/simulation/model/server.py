@@ -102,7 +102,7 @@ class Server:
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
         wake_up_s: Time until the thread of a released commit runs. If its wait applies again by then, it continues to
             wait, until its first deadline.
-        gate_until_s: Until then its agent refuses all new connections except those of primacy.
+        blocked_until_s: Until then its agent refuses all new connections except those of primacy.
         lock_keeper: The session of `KeepReadLock`.
         refused_s: When that session last killed a writer.
         copies: For each copy that has replaced its data, whether it was complete.
@@ -136,7 +136,7 @@ class Server:
     stopped_process_id: int = 0
     wake_up_s: float = 0.0
     stalled: WaitCause | None = None
-    gate_until_s: float = 0.0
+    blocked_until_s: float = 0.0
     offer: Sequence[Transaction] = ()
     process_id: int = 0
     boot_id: int = 0
@@ -219,7 +219,7 @@ class Server:
     def lose_power(self) -> None:
         """End the process, and lose what it has not synced. Cut the host off first: it resets no connection."""
         self.kill()
-        self.boot_id, self.gate_until_s = self.boot_id + 1, 0.0
+        self.boot_id, self.blocked_until_s = self.boot_id + 1, 0.0
         self.data.discard_relay_log()
         if not self.flushes and self.data.files:
             self.has_lost_data = True
@@ -304,7 +304,7 @@ class Server:
     @property
     def is_fenced(self) -> bool:
         """Whether its last process was made read-only, or its agent has stopped that process or blocks its port."""
-        is_stopped = self.stopped_process_id == self.process_id or self.gate_until_s > self.world.now_s
+        is_stopped = self.stopped_process_id == self.process_id or self.blocked_until_s > self.world.now_s
         return is_stopped or not self.admits(Account.APPLICATION)
 
     async def set_read_only(self, session: Session, *, read_only: bool, administrators: bool = True) -> None:

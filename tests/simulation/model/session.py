@@ -182,7 +182,7 @@ async def connect(world: World, client: str, endpoint: InstanceKey, account: Acc
         return server is not None and world.is_open(client, server.host) and not (server.hung and is_admitted(server))
 
     def is_admitted(server: Server) -> bool:
-        return server.running and (account is Account.PRIMACY or world.now_s >= server.gate_until_s)
+        return server.running and (account is Account.PRIMACY or world.now_s >= server.blocked_until_s)
 
     await asyncio.sleep(2 * world.delay_s(client, endpoint.host))
     server = world.server_at(endpoint) if await world.until(is_answered, timeout_s) else None

@@ -9,8 +9,9 @@ from typing import Any
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
-from services.recovery.core.model.finding import ConsensusLeader, PublishedPrimary
+from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.accounts import Credentials
 from services.shared.registry.items import Registry
@@ -42,7 +43,7 @@ class ChangeWorld:
         snapshot = await snapshot_of(self.executor, tuple(self.fleet))
         self.node_state.replace_topology(snapshot)
         primary = self.fleet.primary
-        entry = PublishedPrimary(CLUSTER, "shop", key_of(primary), primary.server_uuid, 1)
+        entry = ClusterRecord(CLUSTER, "shop", key_of(primary), primary.server_uuid, 1)
         self.node_state.change_primaries((entry,), first=True)
 
     def request(self, kind: ChangeKind, instance: LabInstance, target: LabInstance | None = None, **facts: Any) -> Any:

@@ -9,9 +9,9 @@ from dataclasses import replace
 from primacy.consensus.v1 import cluster_pb2
 
 from services.consensus.core.state import commands
-from services.consensus.core.state.clusters import ClusterRecord, ClusterRecords, ForgottenMember
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, Role
+from services.consensus.core.state.clusters import ClusterRecord as StoredRecord
+from services.consensus.core.state.clusters import ClusterRecords, ForgottenMember
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
 from services.recovery.messages.convert import member_from_proto, members_to_proto
 from services.shared.runtime.mapping import mapping
 
@@ -21,7 +21,7 @@ _to_proto, _from_proto = mapping(
 
 
 def note(
-    entries: dict[str, PublishedPrimary], cluster_id: str, notes: Sequence[Member], removed: Sequence[str] = ()
+    entries: dict[str, ClusterRecord], cluster_id: str, notes: Sequence[MemberRecord], removed: Sequence[str] = ()
 ) -> None:
     """Add, replace or remove members of a cluster, if it has an entry."""
     with _records(entries, cluster_id, {note.server_uuid for note in notes}) as records:
@@ -29,20 +29,20 @@ def note(
         records.update(1, 0, commands.UpdateCluster(1, cluster_id, version, tuple(map(_stored, notes)), tuple(removed)))
 
 
-def publish(entries: dict[str, PublishedPrimary], primary: PublishedPrimary, notes: Sequence[Member] = ()) -> None:
+def publish(entries: dict[str, ClusterRecord], primary: ClusterRecord, notes: Sequence[MemberRecord] = ()) -> None:
     """Replace the entry of a cluster with that of a new primary."""
     before = entries.get(primary.cluster_id)
     with _records(entries, primary.cluster_id, {primary.server_uuid, *(note.server_uuid for note in notes)}) as records:
-        member = _stored(Member(primary.server_uuid, primary.endpoint, Role.PRIMARY))
+        member = _stored(MemberRecord(primary.server_uuid, primary.endpoint, Role.PRIMARY))
         records.publish(1, primary.cluster_id, member, tuple(map(_stored, notes)), new_epoch=True)
         entries[primary.cluster_id] = replace(primary, version=0, pause=before.pause if before else None)
 
 
 @contextmanager
-def _records(entries: dict[str, PublishedPrimary], own_id: str, server_uuids: set[str]) -> Iterator[ClusterRecords]:
+def _records(entries: dict[str, ClusterRecord], own_id: str, server_uuids: set[str]) -> Iterator[ClusterRecords]:
     """Load the record of one cluster and those with any of these members; all would take long in a large fleet."""
     records = ClusterRecords(
-        ClusterRecord(
+        StoredRecord(
             cluster_id,
             entry.version,
             tuple(map(_stored, entry.members)),
@@ -65,9 +65,9 @@ def _records(entries: dict[str, PublishedPrimary], own_id: str, server_uuids: se
         )
 
 
-def _stored(member: Member) -> commands.ClusterMember:
+def _stored(member: MemberRecord) -> commands.ClusterMember:
     return _from_proto(*members_to_proto([member]))
 
 
-def _member(stored: commands.ClusterMember) -> Member:
+def _member(stored: commands.ClusterMember) -> MemberRecord:
     return member_from_proto(_to_proto(stored))

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.inventory import Table
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.servers.inventory import Table
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import LockOutCommand
 from services.recovery.ports import LockOut

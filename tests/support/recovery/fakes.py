@@ -13,13 +13,12 @@ from services.recovery.controller.audit import Audit
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.engine.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryForbidden, RecoveryOpen, RecoveryUnknown
-from services.recovery.core.model.finding import BlockerKind, PublishedPrimary
-from services.recovery.core.model.member import Member
+from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import (
     Consensus,
     Executor,
@@ -27,7 +26,7 @@ from services.recovery.ports import (
     RecoveryLease,
     SideEffectHandlers,
 )
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import RecordChanged, StaleFencingToken
 from services.shared.topology.channel import Upstream
@@ -121,7 +120,7 @@ class FakeJournal:
 
     def __init__(self) -> None:
         self.records: dict[str, JournalRecord] = {}
-        self.primaries: dict[str, PublishedPrimary] = {}
+        self.primaries: dict[str, ClusterRecord] = {}
         self.writes = 0
         self.block_periods: list[timedelta] = []
         self.fail_next = 0
@@ -132,7 +131,7 @@ class FakeJournal:
         steps: Sequence[Step],
         block_period: timedelta,
         policy_revision: int = 0,
-        notes: Sequence[Member] = (),
+        notes: Sequence[MemberRecord] = (),
     ) -> JournalRecord:
         """Open a recovery."""
         del policy_revision
@@ -159,7 +158,7 @@ class FakeJournal:
         self.records[recovery_id] = replace(record, fencing_token=fencing_token, recovery=resumed)
         return self.records[recovery_id]
 
-    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
+    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[MemberRecord] = ()) -> None:
         """Write steps."""
         known = self._writable(recovery).recovery
         merged = {step.number: step for step in known.steps}
@@ -169,7 +168,7 @@ class FakeJournal:
             merged[step.number] = step
         self._put(replace(recovery, steps=tuple(merged[number] for number in sorted(merged))), notes, is_open=True)
 
-    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> JournalRecord:
+    async def close(self, recovery: Recovery, notes: Sequence[MemberRecord] = ()) -> JournalRecord:
         """End a recovery."""
         record = self.records[recovery.recovery_id]
         if record.open:
@@ -190,7 +189,7 @@ class FakeJournal:
         assert record.open
         return record
 
-    def _put(self, recovery: Recovery, notes: Sequence[Member], *, is_open: bool) -> None:
+    def _put(self, recovery: Recovery, notes: Sequence[MemberRecord], *, is_open: bool) -> None:
         cluster_records.note(self.primaries, recovery.cluster_id, notes)
         self.writes += 1
         closed = None if is_open else datetime.now(UTC)
@@ -205,17 +204,17 @@ class FakeDirectory:
     """The directory in memory."""
 
     def __init__(self) -> None:
-        self.primaries: dict[str, PublishedPrimary] = {}
-        self._answers: dict[str, PublishedPrimary] = {}
+        self.primaries: dict[str, ClusterRecord] = {}
+        self._answers: dict[str, ClusterRecord] = {}
 
     async def publish(
         self,
         request_id: str,
         fencing_token: int,
-        primary: PublishedPrimary,
+        primary: ClusterRecord,
         recovery_id: str,
-        notes: Sequence[Member] = (),
-    ) -> PublishedPrimary:
+        notes: Sequence[MemberRecord] = (),
+    ) -> ClusterRecord:
         """Write an entry, once per request id."""
         del fencing_token
         if request_id not in self._answers:
@@ -232,11 +231,11 @@ class FakeDirectory:
     async def note_members(
         self,
         fencing_token: int,
-        entry: PublishedPrimary,
-        notes: Sequence[Member],
+        entry: ClusterRecord,
+        notes: Sequence[MemberRecord],
         removed: Sequence[str] = (),
         upstreams: Sequence[Upstream] | None = None,
-    ) -> PublishedPrimary:
+    ) -> ClusterRecord:
         """Change the members, if the entry is current."""
         del fencing_token, upstreams
         if self.primaries[entry.cluster_id].version == entry.version:
@@ -279,7 +278,7 @@ def recovery_node(
     mode: Mode = Mode.ACT,
     apply_timeout: timedelta = timedelta(seconds=10),
     audit: Audit = lambda stop: None,
-    planning: PlanningPolicy = DEFAULT_POLICY,
+    planning: Policy = DEFAULT_POLICY,
     side_effects: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
 ) -> RecoveryNode:
     """Return a node whose neighbours are fakes, except those that are given."""

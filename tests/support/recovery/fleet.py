@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.positions import received, received_position
+from services.recovery.core.servers.positions import received, received_position
 from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
 from services.recovery.core.steps.block import BlockResult
 from services.recovery.core.steps.command import Command, StepResult

@@ -11,9 +11,9 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
+from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from tests.support.eventually import eventually
 from tests.support.recovery.fakes import FakeLease, recovery_node
 from tests.support.recovery.lab_world import LabWorld
@@ -30,7 +30,7 @@ class LabNode:
         lab: LabWorld,
         *,
         apply_timeout: timedelta = timedelta(seconds=10),
-        planning: PlanningPolicy = DEFAULT_POLICY,
+        planning: Policy = DEFAULT_POLICY,
         side_effect_handlers: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
     ) -> None:
         """Put the node together."""

@@ -22,12 +22,12 @@ from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import InterruptedStep, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -37,7 +37,7 @@ from tests.support.eventually import eventually
 from tests.support.lab import Fleet, LabInstance
 from tests.support.lab.replication import is_replicating, replicate
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
-from tests.support.recovery.topologies import CLUSTER
+from tests.support.recovery.topologies import CLUSTER, cluster_of
 
 RECOVERY_ID = "0b8e4d3a-0000-4000-8000-00000000000a"
 
@@ -210,14 +210,14 @@ class LabWorld:
         """Carry out the recovery of the primary, which does not respond any more."""
         return await self.execute(new_recovery(self.fail(), token, kind))
 
-    async def execute(self, recovery: Recovery, policy: PlanningPolicy = DEFAULT_POLICY) -> Recovery:
-        """Carry out a recovery; return it as it ended."""
+    async def execute(self, recovery: Recovery, policy: Policy = DEFAULT_POLICY, **facts: Any) -> Recovery:
+        """Carry out a recovery in a cluster with these further fields; return it as it ended."""
         lease = FakeLease(recovery.fencing_token, renewed=self.lease_renewed)
-        run = self.run(RecoveryMachine(recovery, policy=policy), lease)
+        run = self.run(RecoveryMachine(recovery, cluster=cluster_of(policy=policy, **facts)), lease)
         return (await run.finish(await run.register(timedelta()))).recovery
 
     async def execute_by_two(
-        self, recovery: Recovery, boundary: StepKind, *, after: bool, policy: PlanningPolicy = DEFAULT_POLICY
+        self, recovery: Recovery, boundary: StepKind, *, after: bool, policy: Policy = DEFAULT_POLICY
     ) -> Recovery:
         """Let one leader begin a recovery, and the next one go on; return it as that one ended it.
 
@@ -231,14 +231,14 @@ class LabWorld:
             lease.lose()
 
         (self.after if after else self.before)[boundary] = lose_lease
-        first = self.run(RecoveryMachine(recovery, policy=policy), lease)
+        first = self.run(RecoveryMachine(recovery, cluster=cluster_of(policy=policy)), lease)
         with pytest.raises(LeaseLost):
             await first.finish(await first.register(timedelta()))
         assert not self.before, f"there was no {boundary}"
         assert not self.after, f"there was no {boundary}"
         await self.look()  # The next leader sees what the first one has changed.
         record = await self.consensus.resume(recovery.recovery_id, token + 1)
-        resumed = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), policy=policy)
+        resumed = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), cluster=cluster_of(policy=policy))
         second = self.run(resumed, FakeLease(token + 1))
         return (await second.finish(await second.resume())).recovery
 

@@ -7,7 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 from uuid import NAMESPACE_DNS, uuid5
 
-from services.recovery.core.model.finding import Finding, PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.model.finding import Finding
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -43,7 +44,7 @@ class LargeFleet:
         """The primary of each cluster."""
         return [each for each in self.snapshot.instances.values() if not each.channels]
 
-    def published(self) -> list[PublishedPrimary]:
+    def published(self) -> list[ClusterRecord]:
         """Return the directory that names them all."""
         return [
             replace(

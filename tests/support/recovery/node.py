@@ -13,14 +13,14 @@ from google.protobuf.message import Message
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
-from services.recovery.core.hooks import HookCall, HookOutcome
-from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.model.finding import ConsensusLeader, Finding
+from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
@@ -64,7 +64,7 @@ class Node:
         token: int = 7,
         *,
         machine: MachineJournal | None = None,
-        planning: PlanningPolicy = DEFAULT_POLICY,
+        planning: Policy = DEFAULT_POLICY,
         side_effect_handlers: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
     ) -> None:
         """Put the node together; with a `machine` its consensus is that one, and `consensus` is not used."""
@@ -106,7 +106,7 @@ class Node:
         self.node_state.change_findings((finding,), (), first=False)
         self.app.consider()
 
-    def publish(self, record: PublishedPrimary) -> None:
+    def publish(self, record: ClusterRecord) -> None:
         """Let consensus have the record of a cluster."""
         self.consensus.primaries[record.cluster_id] = record
         self.node_state.change_primaries([record], first=False)

@@ -10,7 +10,16 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.hooks import NO_HOOKS, Hook, HookCall, HookOutcome, HookPoint, Hooks, OnFailure, RunProgram
+from services.recovery.core.model.hooks import (
+    NO_HOOKS,
+    Hook,
+    HookCall,
+    HookOutcome,
+    HookPoint,
+    Hooks,
+    OnFailure,
+    RunProgram,
+)
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.hook import HookCommand

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from services.recovery.core.key_value_entries import TOKEN, StoredEntries, Write
+from services.recovery.integrations.publish.key_value_entries import TOKEN, StoredEntries, Write
 from services.recovery.integrations.publish.ports import StoreUnavailable
 
 

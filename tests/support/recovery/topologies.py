@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, ReplacedPrimary, Role
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
-from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import Plan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.situation import Situation
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, SemiSync
-from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.topology.snapshot import Cluster as DiscoveredCluster
+from services.shared.topology.snapshot import TopologySnapshot
 
 NOW: Final = datetime(2026, 11, 21, 12, 0, 0, tzinfo=UTC)
 SEEN: Final = NOW - timedelta(seconds=1)
@@ -150,18 +152,18 @@ ACKER: Final = SemiSync(replica_enabled=True, replica_status=True)
 
 def snapshot(*instances: Instance) -> TopologySnapshot:
     """Return a snapshot of these instances, all in one cluster."""
-    clusters: Mapping[str, Cluster] = {CLUSTER: Cluster(CLUSTER, "shop", P, len(instances))}
+    clusters = {CLUSTER: DiscoveredCluster(CLUSTER, "shop", P, len(instances))}
     return TopologySnapshot(1, NOW, clusters, {each.key: each for each in instances})
 
 
-def record_of(present: Instance, *replicas: Instance, **by_role: Instance | Sequence[Instance]) -> PublishedPrimary:
+def record_of(present: Instance, *replicas: Instance, **by_role: Instance | Sequence[Instance]) -> ClusterRecord:
     """Return the record of a cluster in epoch 9, with each server in the process in which it was read."""
     roles = [(present, Role.PRIMARY), *((server, Role.REPLICA) for server in replicas)]
     for role, servers in by_role.items():
         roles += [(server, Role(role)) for server in ([servers] if isinstance(servers, Instance) else servers)]
-    members = tuple(Member(server.server_uuid, server.key, role, server.process) for server, role in roles)
+    members = tuple(MemberRecord(server.server_uuid, server.key, role, server.process) for server, role in roles)
     former = tuple(ReplacedPrimary(server.key, server.server_uuid, 1) for server, role in roles if role is Role.DEPOSED)
-    return PublishedPrimary(CLUSTER, "shop", present.key, present.server_uuid, 9, former, version=1, members=members)
+    return ClusterRecord(CLUSTER, "shop", present.key, present.server_uuid, 9, former, version=1, members=members)
 
 
 def names(keys: Sequence[InstanceKey]) -> list[str]:
@@ -169,9 +171,22 @@ def names(keys: Sequence[InstanceKey]) -> list[str]:
     return [each.host for each in keys]
 
 
-def planned(*instances: Instance, failed: InstanceKey = P, **facts: Any) -> Plan:
-    """Return what is planned for these instances; keyword arguments are those of a situation."""
-    return plan(Situation(snapshot(*instances), failed, NOW, **facts))
+def cluster_of(*servers: Instance, **facts: Any) -> Cluster:
+    """Return a cluster of these servers; keyword arguments are its fields, such as `record` and `policy`."""
+    return Cluster(CLUSTER, snapshot=snapshot(*servers), **facts)
+
+
+def planned(
+    *instances: Instance,
+    failed: InstanceKey = P,
+    policy: Policy | None = None,
+    cluster: Cluster | None = None,
+    **facts: Any,
+) -> Plan:
+    """Return what is planned for these instances in a cluster; further keyword arguments are those of a situation."""
+    cluster = cluster or cluster_of()
+    cluster = replace(cluster, snapshot=snapshot(*instances), policy=policy or cluster.policy)
+    return plan(Situation(cluster, failed, NOW, **facts))
 
 
 def entry(made: Plan, name: str) -> PromotionCandidate:

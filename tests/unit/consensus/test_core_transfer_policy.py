@@ -104,7 +104,7 @@ def test_best_comes_first() -> None:
 
 def _decide(watch: TransferPolicy, status: CoreStatus, at: int, *, busy: bool = False) -> TransferDecision | None:
     fresh = tuple(replace(peer, heard_at=at) for peer in status.peers)
-    return watch.decide(replace(status, peers=fresh), at, election_min=300 * MILLISECOND, busy=busy)
+    return watch.due_transfer(replace(status, peers=fresh), at, election_min=300 * MILLISECOND, busy=busy)
 
 
 def test_preferred_voter_takes_over_when_it_was_fit_for_long_enough() -> None:
@@ -152,8 +152,8 @@ def test_unready_leader_hands_over_at_once_even_during_a_recovery() -> None:
 
 def test_silence_is_measured_by_election_min() -> None:
     watch, status = _watch(), _status(_peer(2, heard_at=NOW - 500 * MILLISECOND), ready=False)
-    assert watch.decide(status, NOW, election_min=300 * MILLISECOND, busy=False) is None
-    decision = watch.decide(status, NOW, election_min=1 * SECOND, busy=False)
+    assert watch.due_transfer(status, NOW, election_min=300 * MILLISECOND, busy=False) is None
+    decision = watch.due_transfer(status, NOW, election_min=1 * SECOND, busy=False)
     assert decision == TransferDecision(2, TransferReason.READINESS)
 
 

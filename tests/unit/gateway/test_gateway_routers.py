@@ -12,7 +12,7 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.gateway.routers import Router, Routers
-from services.recovery.core.health.routers import doubtful_routes, misrouted, obstacles, uninformed_routers
+from services.recovery.health.routers import doubtful_routes, misrouted, obstacles, uninformed_routers
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 

@@ -1,4 +1,4 @@
-"""The rules about agents: what a failover asks of them, what it may claim afterwards, gates, and virtual IPs."""
+"""The rules about agents: what a failover asks of them, what it may claim afterwards, ports, and virtual IPs."""
 
 from __future__ import annotations
 
@@ -8,16 +8,15 @@ from datetime import timedelta
 import pytest
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.agents import Gate, LogOffer, gate_of
 from services.recovery.core.engine.machine import RecoveryMachine
-from services.recovery.core.health.agents import agent_problems, agents_summary
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.servers.agents import LogOffer, PortRule, port_rule_of
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
+from services.recovery.health.agents import agent_problems, agents_summary
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
@@ -31,6 +30,7 @@ from tests.support.recovery.topologies import (
     READ,
     SEMI_SYNC,
     P,
+    cluster_of,
     gtids,
     key,
     primary,
@@ -39,7 +39,7 @@ from tests.support.recovery.topologies import (
 )
 
 TAIL = LogOffer(f"{uuid(1)}:101-110")
-LOSSLESS = PlanningPolicy(loss_rule=LossRule.LOSSLESS)
+LOSSLESS = Policy(loss_rule=LossRule.LOSSLESS)
 
 
 class FleetWithAgent(FakeFleet):
@@ -74,14 +74,14 @@ class FleetWithAgent(FakeFleet):
         return super().execute(command)
 
 
-def fail_over(fleet: FakeFleet, policy: PlanningPolicy, commands: int = 1000, *, stays: bool = True) -> Recovery:
+def fail_over(fleet: FakeFleet, policy: Policy, commands: int = 1000, *, stays: bool = True) -> Recovery:
     """Run a failover whose leader dies after so many commands; `stays`: the next one has the agent too."""
     recovery = Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, start_time=NOW)
-    machine, journal = RecoveryMachine(recovery, policy=policy, has_agent=True), Journal(recovery)
+    machine, journal = RecoveryMachine(recovery, cluster=cluster_of(policy=policy), has_agent=True), Journal(recovery)
     try:
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     except Crash:
-        machine = RecoveryMachine(journal.recovery, policy=policy, has_agent=stays)
+        machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy), has_agent=stays)
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     return journal.recovery
 
@@ -98,29 +98,29 @@ def test_a_rescue_proves_that_nothing_is_lost_whenever_the_leader_dies(commands:
 @pytest.mark.parametrize("commands", range(1, 10))
 def test_a_leader_without_the_agent_leaves_no_temporary_channel(commands: int) -> None:
     fleet = FleetWithAgent()
-    assert fail_over(fleet, PlanningPolicy(), commands, stays=False).state.promoted
+    assert fail_over(fleet, Policy(), commands, stays=False).state.promoted
     assert not fleet.with_channel
 
 
 def test_a_replica_that_keeps_the_temporary_channel_is_not_promoted() -> None:
     fleet = FleetWithAgent()
     fleet.keep_channel.add("a")
-    fail_over(fleet, PlanningPolicy())
+    fail_over(fleet, Policy())
     assert "a" not in fleet.writable()
 
 
 def test_what_a_rescue_did_not_fetch_is_the_loss_and_policy_may_refuse_it() -> None:
-    loss = fail_over(FleetWithAgent(reaches=104), PlanningPolicy()).loss
+    loss = fail_over(FleetWithAgent(reaches=104), Policy()).loss
     assert loss is not None
     assert (loss.state, loss.gtid_set) == (LossState.BOUNDED, f"{uuid(1)}:105-110")
     assert "the rescue failed: too slow" in loss.proof
     assert fail_over(FleetWithAgent(reaches=104), LOSSLESS).state is RecoveryState.FAILED
 
 
-def test_a_rescue_without_a_gate_saves_the_transactions_and_proves_nothing() -> None:
+def test_a_rescue_without_a_firewall_saves_the_transactions_and_proves_nothing() -> None:
     fleet = FleetWithAgent()
     fleet.fence_state = StepState.FAILED
-    loss = fail_over(fleet, PlanningPolicy()).loss
+    loss = fail_over(fleet, Policy()).loss
     assert loss is not None
     assert (loss.state, fleet.servers[key("a")].executed_gtid_set) == (LossState.UNKNOWN, gtids(110))
 
@@ -140,7 +140,7 @@ def test_a_failed_rescue_does_not_weaken_the_proof_of_semi_sync() -> None:
 )
 def test_only_a_complete_log_proves_anything(offer: LogOffer, sync_binlog: int, state: LossState) -> None:
     failed = primary(settings=ServerSettings(sync_binlog=sync_binlog, flush_log_at_commit=1))
-    loss = fail_over(FleetWithAgent(failed, offer), PlanningPolicy()).loss
+    loss = fail_over(FleetWithAgent(failed, offer), Policy()).loss
     assert loss is not None
     assert loss.state is state
 
@@ -148,33 +148,35 @@ def test_only_a_complete_log_proves_anything(offer: LogOffer, sync_binlog: int, 
 @pytest.mark.parametrize(("ignored", "kills"), [((), True), ((".",), False)])
 def test_a_silent_primary_is_killed_only_if_a_replica_could_replace_it(ignored: tuple[str, ...], kills: bool) -> None:
     fleet = FleetWithAgent(primary(reading=replace(primary().reading, error_number=0)))
-    fail_over(fleet, PlanningPolicy(promotion_ignore_hosts=ignored))
+    fail_over(fleet, Policy(promotion_ignore_hosts=ignored))
     assert fleet.kills == [kills]
 
 
 @pytest.mark.parametrize(
-    ("read_only", "running_s", "is_replaced", "is_failing_over", "gate"),
+    ("read_only", "running_s", "is_replaced", "is_failing_over", "rule"),
     [
-        (False, None, True, False, Gate.CLOSE),
-        (False, 5, True, False, Gate.KEEP),
-        (False, 61, True, False, Gate.OPEN),
-        (True, 5, True, False, Gate.OPEN),
-        (True, None, True, False, Gate.CLOSE),
-        (False, None, False, True, Gate.CLOSE),
-        (False, 5, False, True, Gate.KEEP),
-        (False, None, False, False, Gate.OPEN),
+        (False, None, True, False, PortRule.CLOSE),
+        (False, 5, True, False, PortRule.KEEP),
+        (False, 61, True, False, PortRule.OPEN),
+        (True, 5, True, False, PortRule.OPEN),
+        (True, None, True, False, PortRule.CLOSE),
+        (False, None, False, True, PortRule.CLOSE),
+        (False, 5, False, True, PortRule.KEEP),
+        (False, None, False, False, PortRule.OPEN),
     ],
 )
-def test_gate(read_only: bool, running_s: int | None, is_replaced: bool, is_failing_over: bool, gate: Gate) -> None:
+def test_port_rule(
+    read_only: bool, running_s: int | None, is_replaced: bool, is_failing_over: bool, rule: PortRule
+) -> None:
     running_for = None if running_s is None else timedelta(seconds=running_s)
     server = primary(read_only=read_only, super_read_only=read_only, reading=READ)
-    assert gate_of(server, running_for, is_replaced=is_replaced, is_failing_over=is_failing_over) is gate
+    assert port_rule_of(server, running_for, is_replaced=is_replaced, is_failing_over=is_failing_over) is rule
 
 
-@pytest.mark.parametrize(("tx_read_only", "gate"), [(False, Gate.KEEP), (True, Gate.OPEN)])
-def test_gate_stays_closed_while_privileged_accounts_could_write(tx_read_only: bool, gate: Gate) -> None:
+@pytest.mark.parametrize(("tx_read_only", "rule"), [(False, PortRule.KEEP), (True, PortRule.OPEN)])
+def test_port_stays_blocked_while_privileged_accounts_could_write(tx_read_only: bool, rule: PortRule) -> None:
     server = primary(read_only=True, tx_read_only=tx_read_only, reading=READ)
-    assert gate_of(server, timedelta(seconds=5), is_replaced=True, is_failing_over=False) is gate
+    assert port_rule_of(server, timedelta(seconds=5), is_replaced=True, is_failing_over=False) is rule
 
 
 HOLDS, LACKS = AgentReport(virtual_ips={"10.0.0.9": True}), AgentReport(virtual_ips={"10.0.0.9": False})

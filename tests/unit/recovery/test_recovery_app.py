@@ -20,8 +20,7 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import PlanningPolicy
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader
 from services.shared.topology.channel import ThreadState
@@ -191,7 +190,7 @@ async def test_second_former_primary_is_fenced_while_the_recovery_of_the_first_s
     follows_a = replica("q", source=key("a"), io_state=ThreadState.ON, read_only=False)
     fleet = FakeFleet(primary(reading=READ), follows_a, replica("a", read_only=False, channels=()))
     a, q = fleet.servers[key("a")], fleet.servers[key("q")]
-    async with running(Node(fleet, planning=PlanningPolicy(rejoin_automatically=False))) as node:
+    async with running(Node(fleet, planning=Policy(rejoin_automatically=False))) as node:
         node.executor.hold_before = StepKind.VERIFY
         node.publish(record_of(a, deposed=(primary(), q)))
         await eventually(lambda: fleet.writable() == ["a"], within=5)
@@ -299,7 +298,7 @@ async def test_lost_replica_of_a_former_primary_never_becomes_a_second_primary()
     a = replica("a", read_only=False, channels=())
     fleet = FakeFleet(primary(), a, replica("b"))
     fleet.dead.add(P)
-    async with running(Node(fleet, planning=PlanningPolicy(rejoin_automatically=False))) as node:
+    async with running(Node(fleet, planning=Policy(rejoin_automatically=False))) as node:
         node.publish(record_of(a, deposed=primary()))
         node.find()
         await quiet(node)

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.hooks import HookPoint
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from tests.support.recovery.node import Node, dead_primary, running
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers

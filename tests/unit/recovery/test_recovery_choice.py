@@ -10,8 +10,7 @@ import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.policy import PlanningPolicy
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Downtime, PromotionRule
 from services.shared.topology.server import GreyState, WriteProbeState
@@ -21,6 +20,7 @@ from tests.support.recovery.topologies import (
     SEMI_SYNC,
     UNREADABLE,
     P,
+    cluster_of,
     entry,
     gtids,
     hosts,
@@ -79,14 +79,14 @@ def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_ma
     )
     made = planned(*servers)
     assert (made.successor, made.loss.state, made.loss.transaction_count) == (key("a"), LossState.BOUNDED, 10)
-    made = planned(*servers, policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
+    made = planned(*servers, policy=Policy(loss_rule=LossRule.LOSSLESS))
     assert (made.successor, made.loss.state) == (key("d"), LossState.PROVEN_NONE)
 
 
 # A veto forbids one replica, not the promotion of another one.
 
-NO_OTHER_CENTER = PlanningPolicy(prevent_cross_data_center=True)
-NO_LAG = PlanningPolicy(fail_promotion_on_lag=60 * SECOND)
+NO_OTHER_CENTER = Policy(prevent_cross_data_center=True)
+NO_LAG = Policy(fail_promotion_on_lag=60 * SECOND)
 WEST: dict[str, Any] = {"data_center": "west"}
 ALLOWED = [
     pytest.param({"a": WEST, "b": {"promotion_rule": PREFER_NOT}}, NO_OTHER_CENTER, "b", "", id="to be avoided"),
@@ -116,7 +116,7 @@ ALLOWED = [
 
 @pytest.mark.parametrize(("servers", "policy", "chosen", "interim"), ALLOWED)
 def test_veto_of_the_best_leaves_the_next(
-    servers: dict[str, dict[str, Any]], policy: PlanningPolicy, chosen: str, interim: str
+    servers: dict[str, dict[str, Any]], policy: Policy, chosen: str, interim: str
 ) -> None:
     made = planned(primary(), *(replica(name, **facts) for name, facts in servers.items()), policy=policy)
     assert (made.successor, made.interim) == (key(chosen), key(interim) if interim else None)
@@ -153,10 +153,10 @@ NOT_FED_FROM = [
 ]
 
 
-@pytest.mark.parametrize(("facts", "policy"), NOT_FED_FROM)
-def test_replica_that_does_not_feed_is_lost(facts: dict[str, Any], policy: dict[str, Any]) -> None:
+@pytest.mark.parametrize(("facts", "known"), NOT_FED_FROM)
+def test_replica_that_does_not_feed_is_lost(facts: dict[str, Any], known: dict[str, Any]) -> None:
     ahead = replica("a", 110, promotion_rule=MUST_NOT, **facts)
-    made = planned(primary(), ahead, replica("b", 100), replica("c", 90), policy=PlanningPolicy(**policy))
+    made = planned(primary(), ahead, replica("b", 100), replica("c", 90), cluster=cluster_of(**known))
     assert (made.successor, made.interim, names(made.lost_replicas)) == (key("b"), None, ["a"])
     assert made.loss.gtid_set == f"{gtids(110).partition(':')[0]}:101-110"
 
@@ -221,4 +221,4 @@ def test_what_becomes_of_lost_replicas_is_planned() -> None:
     assert (made.lost_replicas, hosts(made, StepKind.DETACH)) == ((key("b"), key("c")), ["b"])
     detach = next(step for step in made.steps if step.kind is StepKind.DETACH)
     assert "SOURCE_HOST = '//p'" in detach.statements[1]
-    assert hosts(planned(*servers, policy=PlanningPolicy(detach_lost_replicas=False)), StepKind.DETACH) == []
+    assert hosts(planned(*servers, policy=Policy(detach_lost_replicas=False)), StepKind.DETACH) == []

@@ -11,9 +11,8 @@ import pytest
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery, SemiSyncSource
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.steps.operations import SetSemiSync, dialect_of
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -23,6 +22,7 @@ from tests.support.recovery.topologies import (
     NOW,
     SEMI_SYNC,
     P,
+    cluster_of,
     key,
     mariadb_replica,
     primary,
@@ -40,11 +40,11 @@ def fleet(*replicas: Instance, **waits: Any) -> FakeFleet:
 
 
 def run(
-    over: FakeFleet, policy: PlanningPolicy | None = None, journal: Journal | None = None, commands: int = 1000
+    over: FakeFleet, policy: Policy | None = None, journal: Journal | None = None, commands: int = 1000
 ) -> Recovery:
     machine = RecoveryMachine(
         Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, start_time=NOW, fencing_token=7),
-        policy=policy or PlanningPolicy(),
+        cluster=cluster_of(policy=policy or Policy()),
     )
     actions = machine.start(over.snapshot(), NOW)
     drive(machine, actions, journal or Journal(machine.recovery), over, commands)
@@ -109,7 +109,7 @@ def test_nothing_is_said_of_it_where_the_failed_primary_did_not_wait() -> None:
 
 def test_where_nothing_may_be_lost_it_waits_before_it_takes_writes() -> None:
     over = fleet(replica("a", 110, semi_sync=ACKER), replica("b", semi_sync=ACKER))
-    finished = run(over, PlanningPolicy(loss_rule=LossRule.LOSSLESS))
+    finished = run(over, Policy(loss_rule=LossRule.LOSSLESS))
     promote = finished.last_step(StepKind.PROMOTE)
     assert promote is not None
     assert promote.statements[0] == "SET GLOBAL rpl_semi_sync_source_wait_for_replica_count = 1"
@@ -135,7 +135,7 @@ def test_lost_replicas_are_put_in_downtime_and_those_that_answer_are_detached() 
 def test_policy_leaves_lost_replicas_attached() -> None:
     over = fleet(replica("a", 110), replica("b"))
     over.refuse_repoint.add(key("b"))
-    finished = run(over, PlanningPolicy(detach_lost_replicas=False))
+    finished = run(over, Policy(detach_lost_replicas=False))
     assert finished.last_step(StepKind.DETACH) is None
     assert over.servers[key("b")].sources == (P,)
 

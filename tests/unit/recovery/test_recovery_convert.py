@@ -11,6 +11,8 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine import dry_run
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import (
@@ -25,7 +27,6 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.procedures.failover import plan_failover
-from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import (
     finding_from_proto,
     record_from_proto,
@@ -37,9 +38,8 @@ from services.recovery.messages.convert import (
 from services.recovery.messages.convert_requests import timeout_from_proto
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet, is_abbreviated
 from services.shared.runtime.errors import InvalidField
-from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica, snapshot, uuid
+from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, replica, uuid
 
 
 def journaled(recovery: Recovery) -> Recovery:
@@ -88,7 +88,7 @@ def test_recovery_survives_the_journal_unchanged(refuse: bool) -> None:
 
 
 def test_every_state_of_a_step_has_a_phase_in_the_journal() -> None:
-    steps = dry_run.plan(Situation(snapshot(primary(), replica("a")), P, NOW)).steps
+    steps = dry_run.plan(Situation(cluster_of(primary(), replica("a")), P, NOW)).steps
     for state in StepState:
         if state is not StepState.PLANNED:
             assert step_record_to_proto(replace(steps[0], state=state)).phase != 0
@@ -118,7 +118,7 @@ def test_timeouts_are_refused_out_of_range() -> None:
 
 
 def test_empty_snapshot_plans_nothing() -> None:
-    plan = plan_failover(Situation(TopologySnapshot(), P, NOW))
+    plan = plan_failover(Situation(Cluster(), P, NOW))
     assert (plan.successor, plan.steps, plan.candidates) == (None, (), ())
 
 

@@ -10,14 +10,13 @@ from typing import Any
 import pytest
 
 from services.recovery.core.cluster.decision import Decision, Row
-from services.recovery.core.cluster.record import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
-from services.recovery.core.model.finding import BlockerKind, Finding, PublishedPrimary
-from services.recovery.core.model.member import Member, Pause, Role
+from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, Role
+from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Registry, Scope
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Rewind
@@ -53,8 +52,8 @@ BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **REST
 FENCE = RecoveryKind.FORMER_PRIMARY
 
 
-def node_with(*servers: Instance, record: PublishedPrimary | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
-    node = Node(FakeFleet(*servers), mode, planning=PlanningPolicy(**policy))
+def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
+    node = Node(FakeFleet(*servers), mode, planning=Policy(**policy))
     if record is not None:
         node.publish(record)
     return node
@@ -65,7 +64,7 @@ def decided(*servers: Instance, role: Role = Role.REPLICA, findings: tuple[Findi
     record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{role.value: A})
     node = node_with(*servers, **{"record": record, **more})
     node.node_state.change_findings(findings, (), first=True)
-    return node.app.decisions.decide(CLUSTER)
+    return node.app.decisions.decision_for(CLUSTER)
 
 
 def started(decision: Decision) -> tuple[Row, RecoveryKind | None, str] | None:
@@ -236,7 +235,7 @@ def test_fence_of_a_blank_primary_does_not_wait_for_anti_flapping() -> None:
     for blank, expected in ((BLANK, (Row.FAILED, FENCE, "p")), (replace(BLANK, read_only=True), None)):
         node = node_with(blank, A, record=record_of(UP, A))
         node.node_state.change_records([JournalRecord(failover, False, 7, 1, close_time=utc_now())], first=True)
-        assert started(node.app.decisions.decide(CLUSTER)) == expected
+        assert started(node.app.decisions.decision_for(CLUSTER)) == expected
 
 
 def test_failure_counts_only_if_it_was_seen_after_the_downtime() -> None:
@@ -244,22 +243,22 @@ def test_failure_counts_only_if_it_was_seen_after_the_downtime() -> None:
     node.apply_registry(downtime_item(Scope(instance=P), NOW, utc_now() + timedelta(hours=1)))
     node.find()
     node.node_state.change_registry(Registry(), complete=True)
-    assert node.app.decisions.decide(CLUSTER).procedure is None
+    assert node.app.decisions.decision_for(CLUSTER).procedure is None
     node.probe()
-    assert started(node.app.decisions.decide(CLUSTER)) == (Row.FAILED, RecoveryKind.DEAD_PRIMARY, "p")
+    assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.FAILED, RecoveryKind.DEAD_PRIMARY, "p")
 
 
 def test_reading_from_before_a_promotion_does_not_count() -> None:
     node = node_with(UP, BY_HAND, record=record_of(UP, A))
     node.publish(replace(record_of(BY_HAND, deposed=UP), epoch=10))
-    assert node.app.decisions.decide(CLUSTER).procedure is None
+    assert node.app.decisions.decision_for(CLUSTER).procedure is None
     node.probe()
-    assert started(node.app.decisions.decide(CLUSTER)) == (Row.DEPOSED, FENCE, "p")
+    assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.DEPOSED, FENCE, "p")
 
 
 def test_primary_that_was_never_read_is_deposed_by_its_address() -> None:
     record = record_of(UP)
-    record = replace(record, members=(*record.members, Member(unread_identity(A.key), A.key, Role.DEPOSED)))
+    record = replace(record, members=(*record.members, MemberRecord(unread_identity(A.key), A.key, Role.DEPOSED)))
     assert started(decided(UP, BY_HAND, record=record)) == (Row.DEPOSED, FENCE, "a")
 
 
@@ -296,8 +295,8 @@ def test_publication(servers: tuple[Instance, ...], more: dict[str, Any], expect
     assert (writer and writer.key.host) == expected
 
 
-def failed(kind: RecoveryKind, times: int, **facts: Any) -> Member:
-    member = Member(A.server_uuid, A.key, Role.LEFT)
+def failed(kind: RecoveryKind, times: int, **facts: Any) -> MemberRecord:
+    member = MemberRecord(A.server_uuid, A.key, Role.LEFT)
     for _ in range(times):
         member = with_back_off(
             member, Recovery("r", kind, CLUSTER, A.key, **{"state": RecoveryState.FAILED, **facts}), NOW

@@ -10,9 +10,8 @@ import pytest
 
 from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
 from services.recovery.core.cluster.healing import healed_promotions
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
@@ -26,14 +25,15 @@ A, B = replica("a"), replica("b")
 PROMOTED = replace(A, channels=(), read_only=False, process=22)
 
 
-def record(**roles: Role) -> PublishedPrimary:
+def record(**roles: Role) -> ClusterRecord:
     members = [
-        Member(server.server_uuid, server.key, roles.get(server.key.host, Role.REPLICA), process=5) for server in (A, B)
+        MemberRecord(server.server_uuid, server.key, roles.get(server.key.host, Role.REPLICA), process=5)
+        for server in (A, B)
     ]
-    return PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1, members=(*members, Member(uuid(1), P, Role.PRIMARY, 5)))
+    return ClusterRecord(CLUSTER, "shop", P, uuid(1), 1, members=(*members, MemberRecord(uuid(1), P, Role.PRIMARY, 5)))
 
 
-def roles_of(notes: tuple[Member, ...]) -> dict[str, tuple[Role, int]]:
+def roles_of(notes: tuple[MemberRecord, ...]) -> dict[str, tuple[Role, int]]:
     return {note.endpoint.host: (note.role, note.process) for note in notes}
 
 

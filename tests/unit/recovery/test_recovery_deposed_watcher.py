@@ -12,12 +12,11 @@ from unittest.mock import patch
 
 import pytest
 
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from tests.support.eventually import eventually
@@ -44,7 +43,7 @@ def hung() -> FakeFleet:
     return fleet
 
 
-def entry(present: Instance, *former: Instance) -> PublishedPrimary:
+def entry(present: Instance, *former: Instance) -> ClusterRecord:
     return record_of(present, deposed=former)
 
 
@@ -80,7 +79,7 @@ async def test_former_primary_that_answers_nonsense_ends_no_recovery_and_is_fenc
             assert (await node.closed()).kind is RecoveryKind.FORMER_PRIMARY
 
 
-async def replaced(node: Node, token: int = 7) -> PublishedPrimary:
+async def replaced(node: Node, token: int = 7) -> ClusterRecord:
     """Let a primary hang and be replaced under a token, and wait for its answer; return the directory's entry."""
     fleet = node.fleet
     node.find()
@@ -195,7 +194,7 @@ EXTRA = ExtraTransactions(never_acknowledged=f"{uuid(1)}:101")
 
 
 @asynccontextmanager
-async def beside_fenced_primary(policy: PlanningPolicy) -> AsyncIterator[Node]:
+async def beside_fenced_primary(policy: Policy) -> AsyncIterator[Node]:
     """Run a node beside a fenced former primary, whose errant transactions were told apart."""
     a = replica("a", read_only=False, channels=())
     former = primary(reading=READ, read_only=True, executed_gtid_set=gtids(101))  # What it has alone is `EXTRA`.
@@ -208,14 +207,14 @@ async def beside_fenced_primary(policy: PlanningPolicy) -> AsyncIterator[Node]:
 
 
 async def test_rebuild_begins_with_what_was_told_apart_when_the_former_primary_was_fenced() -> None:
-    async with beside_fenced_primary(PlanningPolicy(rebuild_automatically=True)) as node:
+    async with beside_fenced_primary(Policy(rebuild_automatically=True)) as node:
         await eventually(lambda: node.consensus.records, within=5)
         (rejoin,) = node.consensus.records.values()
         assert (rejoin.recovery.kind, rejoin.recovery.extra) == (RecoveryKind.REBUILD, EXTRA)
 
 
 async def test_nothing_is_copied_after_a_failed_export() -> None:
-    async with beside_fenced_primary(PlanningPolicy()) as node:
+    async with beside_fenced_primary(Policy()) as node:
         node.executor.broken = {StepKind.EXPORT}
         await node.app.requests.start_rebuild(P, "", "", "ada")
         assert (await node.closed()).error.startswith("export at p:3306")
@@ -224,7 +223,7 @@ async def test_nothing_is_copied_after_a_failed_export() -> None:
 
 async def test_copy_that_goes_on_after_a_cancellation_is_ended_again() -> None:
     """The server may not have begun it when it was asked to end it, or not have answered in time."""
-    async with beside_fenced_primary(PlanningPolicy()) as node:
+    async with beside_fenced_primary(Policy()) as node:
         node.executor.hold_before = StepKind.COPY
         rejoin = await node.app.requests.start_rebuild(P, "", "", "ada")
         await eventually(lambda: node.executor.holding, within=5)
@@ -239,7 +238,7 @@ async def test_copy_that_goes_on_after_a_cancellation_is_ended_again() -> None:
 async def test_former_primary_rejoins_by_itself_only_where_policy_says_so(allowed: bool) -> None:
     a = replica("a", read_only=False, channels=())
     fleet = FakeFleet(primary(reading=READ, read_only=True, super_read_only=True), a)
-    node = Node(fleet, planning=PlanningPolicy(rejoin_automatically=allowed))
+    node = Node(fleet, planning=Policy(rejoin_automatically=allowed))
     async with running(node):
         node.publish(record_of(a, fenced=primary()))
         if allowed:

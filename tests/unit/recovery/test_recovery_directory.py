@@ -11,18 +11,19 @@ from services.recovery.core.cluster.directory import (
     primary_to_replace,
     why_superseded,
 )
+from services.recovery.core.cluster.record import ClusterRecord, ReplacedPrimary
 from services.recovery.core.model.errors import PlanRefused
-from services.recovery.core.model.finding import Finding, PublishedPrimary, ReplacedPrimary
+from services.recovery.core.model.finding import Finding
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster
 from tests.support.recovery.topologies import CLUSTER, UNREADABLE, P, key, primary, replica, snapshot, uuid
 
 A = replica("a", channels=(), read_only=False)
-ENTRY = PublishedPrimary(CLUSTER, "shop", key("a"), A.server_uuid, 2, (ReplacedPrimary(P, uuid(1), 1),))
+ENTRY = ClusterRecord(CLUSTER, "shop", key("a"), A.server_uuid, 2, (ReplacedPrimary(P, uuid(1), 1),))
 
 
-def superseded(instance: Instance, *others: Instance, entry: PublishedPrimary = ENTRY) -> str:
+def superseded(instance: Instance, *others: Instance, entry: ClusterRecord = ENTRY) -> str:
     kind = "DEAD_CO_PRIMARY" if instance.co_primary else "DEAD_PRIMARY"
     finding = Finding(CLUSTER, "shop", instance.key, kind, "DeadMaster", True, instance.server_uuid)
     return why_superseded(finding, snapshot(instance, *others), entry)
@@ -96,7 +97,7 @@ NAMED = [
 
 @pytest.mark.parametrize(("name", "instances", "entry", "expected"), NAMED)
 def test_primary_of_a_cluster_is_found_by_whatever_a_person_names(
-    name: str, instances: tuple[Instance, ...], entry: PublishedPrimary | None, expected: str
+    name: str, instances: tuple[Instance, ...], entry: ClusterRecord | None, expected: str
 ) -> None:
     try:
         found = str(primary_to_replace(name, SHOP, snapshot(*instances), entry).key.host)

@@ -6,38 +6,41 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
 from google.protobuf.message import Message
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
-from services.recovery.core.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
-from services.recovery.core.health.readiness import startup_problem
-from services.recovery.core.model.member import EffectKind
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.record import EffectKind, ServerEffect
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.situation import Situation
+from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.operations import SetSemiSync
+from services.recovery.health.readiness import startup_problem
 from services.shared.registry.items import FLEET
-from services.shared.registry.policy import Durability, LossRule, Mode
+from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync, ServerSettings
+from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import (
+    CLUSTER,
     NOW,
     READ,
     SEMI_SYNC,
     UNREADABLE,
     P,
+    cluster_of,
     key,
     mariadb_primary,
     mariadb_replica,
@@ -64,13 +67,23 @@ def live(name: str, site: str = "west", semi_sync: SemiSync = ON, **facts: Any) 
     return replica(name, data_center=site, semi_sync=semi_sync, io_state=ThreadState.ON, **facts)
 
 
-def in_force(*listed: str, durability: Durability | None = Durability.STRICT) -> PlanningPolicy:
-    state = DurabilityState(primary=key_to_proto(P), wait_count=1, strict=bool(durability))
+def in_force(
+    *listed: str, durability: Durability | None = Durability.STRICT, in_doubt: datetime | None = None
+) -> Cluster:
+    """Return a cluster with a remembered state, whose record lists the servers that acknowledge since then."""
+    state = DurabilityState(cluster_id=CLUSTER, primary=key_to_proto(P), wait_count=1, strict=bool(durability))
     state.timeout.FromTimedelta(FOREVER)
     state.read_time.FromDatetime(NOW - MINUTE)
-    return PlanningPolicy(
-        durability=durability, loss_rule=LossRule.LOSSLESS, remembered=state, acknowledgers=frozenset(map(key, listed))
+    effects = [ServerEffect(key(name), EffectKind.ACKNOWLEDGES, 1, NOW) for name in listed]
+    effects += [ServerEffect(P, EffectKind.WAIT_IN_DOUBT, 1, in_doubt)] if in_doubt else []
+    record = replace(record_of(primary()), effects=tuple(effects))
+    return cluster_of(
+        record=record, policy=Policy(durability=durability, loss_rule=LossRule.LOSSLESS), remembered=state
     )
+
+
+def situation_in(cluster: Cluster, servers: TopologySnapshot) -> Situation:
+    return Situation(replace(cluster, snapshot=servers), P, NOW)
 
 
 def switches(plan: Plan) -> list[tuple[str, bool | None]]:
@@ -83,15 +96,15 @@ def switches(plan: Plan) -> list[tuple[str, bool | None]]:
     ]
 
 
-def reconciled(policy: PlanningPolicy, *servers: Instance) -> Plan:
-    return planned(*servers, kind=RecoveryKind.RECONCILE, policy=policy)
+def reconciled(cluster: Cluster, *servers: Instance) -> Plan:
+    return planned(*servers, kind=RecoveryKind.RECONCILE, cluster=cluster)
 
 
 def test_commits_always_have_a_replica_while_the_settings_change() -> None:
     servers = primary(reading=READ, semi_sync=OFF), live("a", "east"), live("b", semi_sync=OFF)
-    policy = PlanningPolicy(durability=CROSS_SITE)
-    assert switches(reconciled(policy, *servers)) == [("b", True), ("p", True), ("a", False)]
-    held = replace(policy, hands_off={key("b"): "observed"})
+    cluster = cluster_of(policy=Policy(durability=CROSS_SITE))
+    assert switches(reconciled(cluster, *servers)) == [("b", True), ("p", True), ("a", False)]
+    held = replace(cluster, hands_off={key("b"): "observed"})
     assert switches(reconciled(held, primary(reading=READ, semi_sync=WAITS), *servers[1:])) == []
 
 
@@ -105,7 +118,7 @@ def test_commits_always_have_a_replica_while_the_settings_change() -> None:
     ],
 )
 def test_unattainable_durability_is_refused(replicas: list[Instance], reason: str) -> None:
-    plan = reconciled(PlanningPolicy(durability=CROSS_SITE), primary(reading=READ, semi_sync=OFF), *replicas)
+    plan = reconciled(cluster_of(policy=Policy(durability=CROSS_SITE)), primary(reading=READ, semi_sync=OFF), *replicas)
     assert reason in plan.refusal_reason
 
 
@@ -118,14 +131,14 @@ def test_remembered_wait_is_restored_only_after_a_restart(uptime: timedelta, exp
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER, RecoveryKind.RESTARTED_PRIMARY])
 def test_no_server_becomes_writable_before_it_waits(kind: RecoveryKind) -> None:
     server = primary(reading=READ, semi_sync=WAITS, read_only=kind is RecoveryKind.RESTARTED_PRIMARY)
-    plan = planned(server, live("a"), kind=kind, policy=in_force("a"), any_target=True)
+    plan = planned(server, live("a"), kind=kind, cluster=in_force("a"), any_target=True)
     (step,) = (step for step in plan.steps if step.enables_writes)
     assert step.operations[0] == SetSemiSync(True, None, 1, FOREVER, "AFTER_SYNC", True)
 
 
 def test_replicas_acknowledge_by_the_site_of_the_new_primary() -> None:
     servers = primary(semi_sync=WAITS), live("a"), live("b"), live("c", "east", OFF)
-    plan = planned(*servers, target=key("a"), policy=in_force("a", "b", durability=CROSS_SITE))
+    plan = planned(*servers, target=key("a"), cluster=in_force("a", "b", durability=CROSS_SITE))
     assert switches(plan) == [("p", False), ("a", True), ("b", False), ("c", True)]
 
 
@@ -145,21 +158,21 @@ def test_replicas_acknowledge_by_the_site_of_the_new_primary() -> None:
 def test_silent_primary_is_replaced_only_with_every_acknowledgement(
     other: Instance, listed: str, is_proven: bool
 ) -> None:
-    plan = planned(primary(reading=UNREADABLE, semi_sync=WAITS), live("a"), other, policy=in_force(*listed))
+    plan = planned(primary(reading=UNREADABLE, semi_sync=WAITS), live("a"), other, cluster=in_force(*listed))
     assert (plan.successor is not None, plan.loss.state is LossState.PROVEN_NONE) == (is_proven, is_proven)
 
 
 @pytest.mark.parametrize(("uptime", "is_promoted"), [(2 * MINUTE, True), (MINUTE / 2, False)])
 def test_waiting_commits_in_the_position_of_mariadb_are_no_loss(uptime: timedelta, is_promoted: bool) -> None:
     survivor = mariadb_replica("a", 99, semi_sync=ON, uptime=uptime)
-    assert bool(planned(mariadb_primary(semi_sync=WAITS), survivor, policy=in_force("a")).successor) is is_promoted
+    assert bool(planned(mariadb_primary(semi_sync=WAITS), survivor, cluster=in_force("a")).successor) is is_promoted
 
 
 @pytest.mark.parametrize("all_back", [True, False])
 def test_power_cut_ends_with_a_primary_when_every_copy_was_read(all_back: bool) -> None:
     rewound = primary(reading=READ, read_only=True, semi_sync=OFF, settings=ServerSettings(sync_binlog=0))
     replicas = live("a", received=105), live("b", reading=READ if all_back else UNREADABLE)
-    plan = planned(rewound, *replicas, policy=in_force("a", "b"))
+    plan = planned(rewound, *replicas, cluster=in_force("a", "b"))
     assert any(step.kind is StepKind.PROMOTE for step in plan.steps) is all_back
     assert plan.loss.state is LossState.UNKNOWN
 
@@ -177,14 +190,14 @@ def test_dead_replica_leaves_the_list_only_with_evidence(
 ) -> None:
     server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
     servers = snapshot(server, live("a", received=received), live("b", reading=LONG_DEAD))
-    state = state_to_remember(Situation(servers, P, NOW, in_force("a", "b")), NOW, 7)
+    state = state_to_remember(situation_in(in_force("a", "b"), servers), NOW, 7)
     assert (state and [key_from_proto(endpoint).host for endpoint in state.acknowledgers]) == expected
 
 
 def test_position_of_mariadb_counts_after_the_restart_of_any_listed_server() -> None:
     wiped = mariadb_replica("b", 99, channels=(), uptime=MINUTE / 2)
     servers = mariadb_primary(semi_sync=WAITS), mariadb_replica("a", 99, semi_sync=ON), wiped
-    assert "cannot be excluded" in planned(*servers, policy=in_force("a", "b")).refusal_reason
+    assert "cannot be excluded" in planned(*servers, cluster=in_force("a", "b")).refusal_reason
 
 
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER, RecoveryKind.RESTARTED_PRIMARY])
@@ -194,7 +207,7 @@ def test_durability_that_a_cluster_cannot_have_changes_no_recovery(kind: Recover
     server = primary(reading=READ, semi_sync=SEMI_SYNC, data_center=site, read_only=is_restarted)
     strict, ordinary = (
         planned(server, live("a", site), live("b", site), kind=kind, policy=policy, any_target=True)
-        for policy in (PlanningPolicy(durability=CROSS_SITE), PlanningPolicy())
+        for policy in (Policy(durability=CROSS_SITE), Policy())
     )
     assert strict.successor
     assert strict.steps == ordinary.steps
@@ -233,13 +246,13 @@ def test_replica_acknowledges_only_if_a_failover_could_use_it(facts: dict[str, A
 )
 def test_strict_durability_warns_of_its_worst_case(replicas: list[Instance], warning: str) -> None:
     servers = snapshot(primary(reading=READ, semi_sync=OFF), *replicas)
-    warnings = failover_warnings(Situation(servers, P, NOW, PlanningPolicy(durability=Durability.STRICT)))
+    warnings = failover_warnings(situation_in(cluster_of(policy=Policy(durability=Durability.STRICT)), servers))
     assert warning in warnings[0] if warning else not warnings
 
 
 def test_semi_sync_warns_of_mysql_5_7() -> None:
     servers = snapshot(primary(reading=READ, semi_sync=OFF), live("a", version="5.7.44"))
-    (warning,) = failover_warnings(Situation(servers, P, NOW, PlanningPolicy(durability=Durability.SEMI_SYNC)))
+    (warning,) = failover_warnings(situation_in(cluster_of(policy=Policy(durability=Durability.SEMI_SYNC)), servers))
     assert warning.startswith("a:3306 runs MySQL 5.7.44")
 
 
@@ -249,7 +262,7 @@ def test_strict_failover_gives_up_only_what_was_never_acknowledged(last_seen: in
     delayed = live(
         "d", semi_sync=OFF, received=110, executed=20, sql_delay=MINUTE, promotion_rule=PromotionRule.MUST_NOT
     )
-    assert planned(failed, live("a"), delayed, policy=in_force("a")).successor == chosen
+    assert planned(failed, live("a"), delayed, cluster=in_force("a")).successor == chosen
 
 
 def wait_counts(plan: Plan) -> list[int]:
@@ -258,7 +271,7 @@ def wait_counts(plan: Plan) -> list[int]:
 
 def test_new_primary_does_not_wait_for_a_dead_replica() -> None:
     server = primary(semi_sync=replace(WAITS, wait_for_replica_count=2, clients=3))
-    plan = planned(server, live("a"), live("b"), live("c", reading=UNREADABLE), policy=in_force(*"abc"))
+    plan = planned(server, live("a"), live("b"), live("c", reading=UNREADABLE), cluster=in_force(*"abc"))
     assert wait_counts(plan) == [1]
 
 
@@ -274,13 +287,13 @@ def test_new_primary_does_not_wait_for_a_dead_replica() -> None:
 def test_wait_count_is_restored_unless_an_operator_lowered_it(
     durability: Durability | None, listed: str, uptime: timedelta, is_restored: bool
 ) -> None:
-    policy = in_force(*listed, durability=durability)
-    policy.remembered.wait_count = 2
+    cluster = in_force(*listed, durability=durability)
+    cluster.remembered.wait_count = 2
     for name in listed:
-        policy.remembered.acknowledgers.append(f"{name}:3306")
+        cluster.remembered.acknowledgers.append(f"{name}:3306")
     servers = primary(reading=READ, semi_sync=replace(WAITS, clients=2), uptime=uptime), live("a"), live("b")
-    assert wait_counts(reconciled(policy, *servers)) == ([2] if is_restored else [])
-    state = state_to_remember(Situation(snapshot(*servers), P, NOW, policy), NOW, 7) or policy.remembered
+    assert wait_counts(reconciled(cluster, *servers)) == ([2] if is_restored else [])
+    state = state_to_remember(situation_in(cluster, snapshot(*servers)), NOW, 7) or cluster.remembered
     assert state.wait_count == (2 if is_restored else 1)
 
 
@@ -288,7 +301,7 @@ def test_wait_count_is_restored_unless_an_operator_lowered_it(
 def test_only_servers_that_would_release_commits_are_awaited(clients: int, expected: list[str]) -> None:
     server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
     servers = snapshot(server, live("a", channels=()), live("b", "east", channels=()))
-    awaited = awaited_servers(Situation(servers, P, NOW, in_force(durability=CROSS_SITE)))
+    awaited = awaited_servers(situation_in(in_force(durability=CROSS_SITE), servers))
     assert [member.key.host for member in awaited] == expected
 
 
@@ -301,14 +314,8 @@ def test_interrupted_fence_voids_the_proof_until_the_next_reading(
 ) -> None:
     server = primary(semi_sync=WAITS)
     fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
-    in_doubt = (
-        {server.key: NOW - minutes_ago * MINUTE}
-        if EffectKind.WAIT_IN_DOUBT in command_class(fence).effects(fence)
-        else {}
-    )
-    assert (
-        bool(planned(server, live("a"), policy=replace(in_force("a"), waits_in_doubt=in_doubt)).successor) is is_proven
-    )
+    in_doubt = fence.start_time if EffectKind.WAIT_IN_DOUBT in command_class(fence).effects(fence) else None
+    assert bool(planned(server, live("a"), cluster=in_force("a", in_doubt=in_doubt)).successor) is is_proven
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 from primacy.recovery.v1 import hook_pb2 as pb
 
-from services.recovery.core.hooks import HookCall, HookFacts, HookPoint, Hooks
+from services.recovery.core.model.hooks import HookCall, HookFacts, HookPoint, Hooks
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.failover import FENCERS_HOLD

@@ -9,15 +9,15 @@ from typing import Any, Final
 import pytest
 
 from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
+from services.recovery.core.cluster.record import MemberRecord, Pause, Role
 from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
-from services.recovery.core.model.member import Member, Pause, Role
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
-from tests.support.recovery.topologies import CLUSTER, NOW, P, key
+from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, record_of
 from tests.support.registry_items import downtime_item, policy_item, setting_item, written
 
 FINDING: Final = Finding(
@@ -47,7 +47,7 @@ def ask(finding: Finding = FINDING, **facts: Any) -> BlockerKind | None:
 
 
 def seen(**facts: Any) -> GateContext:
-    open_gates = GateContext(LEADS, True, POLICY, (), NOW)
+    open_gates = GateContext(cluster_of(), LEADS, True, POLICY, (), NOW)
     return replace(open_gates, **facts)
 
 
@@ -89,7 +89,7 @@ EARLY: Final = Observation((SEES, QUIET, QUIET), waiting=True)
 TWO: Final = effective_policy(
     {FLEET: policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)}, Policy(), CLUSTER
 )
-BACKED_OFF: Final = Member("u", P, Role.PRIMARY, 0, 1, NOW + timedelta(seconds=5), "", RecoveryKind.DEAD_PRIMARY)
+BACKED_OFF: Final = MemberRecord("u", P, Role.PRIMARY, 0, 1, NOW + timedelta(seconds=5), "", RecoveryKind.DEAD_PRIMARY)
 BLOCKED = [
     pytest.param({}, {"leadership": FOLLOWS}, BlockerKind.NOT_LEADER, id="follower"),
     pytest.param({}, {"lease_live": False}, BlockerKind.NOT_LEADER, id="leader without lease"),
@@ -110,7 +110,10 @@ BLOCKED = [
     pytest.param({}, {"policy": TWO}, BlockerKind.OBSERVERS, id="nobody counts observers and two are asked for"),
     pytest.param({}, {"records": (PROMOTED,)}, BlockerKind.ANTI_FLAPPING, id="promoted a moment ago"),
     pytest.param(
-        {}, {"records": (FAILED,), "member": BACKED_OFF}, BlockerKind.LAST_ATTEMPT_FAILED, id="last attempt failed"
+        {},
+        {"records": (FAILED,), "cluster": cluster_of(record=replace(record_of(primary()), members=(BACKED_OFF,)))},
+        BlockerKind.LAST_ATTEMPT_FAILED,
+        id="last attempt failed",
     ),
 ]
 
@@ -326,7 +329,8 @@ def test_follower_is_told_whom_to_ask() -> None:
 
 
 def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
-    blocked = first_blocker(FINDING, seen(pause=Pause("ada", "upgrade", IN_AN_HOUR)))
+    paused = replace(record_of(primary()), pause=Pause("ada", "upgrade", IN_AN_HOUR))
+    blocked = first_blocker(FINDING, seen(cluster=cluster_of(record=paused)))
     assert blocked is not None
     assert (blocked.blocker, blocked.by, blocked.until_time) == (BlockerKind.PAUSED, "ada", IN_AN_HOUR)
     assert "`primacy resume shop`" in blocked.unblocks

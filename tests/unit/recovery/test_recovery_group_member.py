@@ -6,16 +6,17 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.planning import kind_if_dead
-from services.recovery.core.situation import Situation
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState
 from tests.support.recovery.topologies import (
     NOW,
     READ,
     UNREADABLE,
+    cluster_of,
     entry,
     gtids,
     hosts,
@@ -24,7 +25,6 @@ from tests.support.recovery.topologies import (
     planned,
     primary,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -128,6 +128,6 @@ def test_what_cannot_be_done_is_refused_with_the_reason(
 
 
 def test_death_of_a_member_is_that_of_a_group_member() -> None:
-    assert kind_if_dead(Situation(snapshot(dead(), below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
+    assert kind_if_dead(Situation(cluster_of(dead(), below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
     gone = member("g", GroupMemberState.OFFLINE)
-    assert kind_if_dead(Situation(snapshot(gone, below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
+    assert kind_if_dead(Situation(cluster_of(gone, below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
     donation,
@@ -21,11 +21,10 @@ from services.recovery.core.safety.no_avoidable_loss import (
     why_wait_for_replicas,
 )
 from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.core.steps.sequences import NOT_YET_KNOWN
-from services.shared.registry.policy import Durability, LossRule
+from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState, Upstream
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule
@@ -38,23 +37,33 @@ from tests.support.recovery.topologies import (
     SEEN,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     key,
     mariadb_primary,
     mariadb_replica,
     primary,
+    record_of,
     replica,
-    snapshot,
     uuid,
 )
 
+
+def recorded(position: str = "", *, imports: bool = False, **by_role: Instance) -> dict[str, Any]:
+    """Return the field `record`, with the primary `p` at a position."""
+    record = record_of(primary(), **by_role)
+    members = replace(record.members[0], position=position), *record.members[1:]
+    upstreams = (Upstream(replica("p", source=key("x")).channels[0]),) if imports else ()
+    return {"record": replace(record, members=members, upstreams=upstreams)}
+
+
 A, B = key("a"), key("b")
 FORBIDS, NO_WRITER = None, "no writer"
-FENCE_REQUIRED = {"policy": PlanningPolicy(fence_required=True)}
+FENCE_REQUIRED = {"policy": Policy(fence_required=True)}
 FORCED = {"kind": RecoveryKind.FORCED_FAILOVER}
 REFUSED = {"fence": FenceResult(1, StepState.FAILED, refused=True)}
 ENDED = {"maybe_promoted": {B}, "ended": {B}}
-HANDS_OFF = {"policy": PlanningPolicy(hands_off={B: "observed"})}
+HANDS_OFF = {"hands_off": {B: "observed"}}
 BUSY = {"steps": [Step(1, StepKind.MAKE_READ_ONLY, B, state=StepState.FAILED)]}
 OWN = f"{gtids(100)},{replica('b').server_uuid}:1"
 WRITABLE = replica("b", read_only=False)
@@ -62,7 +71,7 @@ PROMOTED = replica("b", read_only=False, channels=())
 SILENT = replica("b", reading=UNREADABLE)
 FENCED = {"fence": StepResult(1, StepState.DONE)}
 LOCKED_OUT = {"fence": FenceResult(1, StepState.FAILED, locked_out=True)}
-REPLACED = {"former_primaries": {B}}
+REPLACED = recorded(deposed=replica("b"))
 STALLED = primary(reading=READ, commit_wait=CommitWait(NOW, WaitCause.STORAGE))
 STALLED_FORMER = replace(PROMOTED, commit_wait=STALLED.commit_wait, tx_read_only=True)
 CO_PRIMARY = primary(channels=replica("p", source=B).channels)
@@ -73,8 +82,9 @@ def silent(server: Instance) -> Instance:
 
 
 def situation(*servers: Instance, **facts: Any) -> Situation:
-    """Return the dead primary `p` with its replica `a`, and further or other servers."""
-    return Situation(snapshot(primary(), replica("a"), *servers), P, NOW, **{"former_primaries": frozenset(), **facts})
+    """Return the dead primary `p` with its replica `a`, and further or other servers, with fields of either class."""
+    known = {name: facts.pop(name) for name in ("record", "policy", "hands_off", "remembered") if name in facts}
+    return Situation(cluster_of(primary(), replica("a"), *servers, **(recorded() | known)), P, NOW, **facts)
 
 
 WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
@@ -99,7 +109,7 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
     "stalled, not locked out": (replace(STALLED_FORMER, tx_read_only=False), REPLACED, FORBIDS),
     "its disk works again": (replace(STALLED_FORMER, commit_wait=None), REPLACED, FORBIDS),
     "stalled, then silent": (silent(STALLED_FORMER), REPLACED, Waiver.FORMER_PRIMARY),
-    "stalled, never replaced": (STALLED_FORMER, {"former_primaries": None}, FORBIDS),
+    "stalled, never replaced": (STALLED_FORMER, {"record": None}, FORBIDS),
     "read-only replica": (replica("b"), {}, NO_WRITER),
     "setting not known": (replica("b", read_only=None), {}, FORBIDS),
     "writable replica": (WRITABLE, {}, FORBIDS),
@@ -121,16 +131,16 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
         FORBIDS,
     ),
     "the same, forced": (silent(PROMOTED), FORCED, Waiver.OVERRIDE),
-    "former primary": (silent(PROMOTED), {"former_primaries": {B}}, Waiver.FORMER_PRIMARY),
-    "no directory": (silent(PROMOTED), {"former_primaries": None}, Waiver.FORMER_PRIMARY),
-    "former primary is back": (PROMOTED, {"former_primaries": {B}}, FORBIDS),
+    "former primary": (silent(PROMOTED), REPLACED, Waiver.FORMER_PRIMARY),
+    "no directory": (silent(PROMOTED), {"record": None}, Waiver.FORMER_PRIMARY),
+    "former primary is back": (PROMOTED, REPLACED, FORBIDS),
     "silent read-only replica": (SILENT, {}, NO_WRITER),
     "silent replica without the setting": (silent(WRITABLE), {}, Waiver.SILENT_REPLICA),
     "never read": (replica("b", read_only=None, channels=(), reading=Reading()), {}, Waiver.SILENT_REPLICA),
     "promotion without an answer": (SILENT, {"maybe_promoted": {B}}, FORBIDS),
     "its process ended": (SILENT, ENDED, Waiver.ENDED_CANDIDATE),
     "and is back": (PROMOTED, ENDED, FORBIDS),
-    "ended, lossless": (SILENT, {**ENDED, "policy": PlanningPolicy(loss_rule=LossRule.LOSSLESS)}, FORBIDS),
+    "ended, lossless": (SILENT, {**ENDED, "policy": Policy(loss_rule=LossRule.LOSSLESS)}, FORBIDS),
     "ended, fence required": (SILENT, {**ENDED, **FENCE_REQUIRED}, FORBIDS),
     "group member": (replace(silent(PROMOTED), group=GroupState(name="g")), {}, Waiver.GROUP_MEMBER),
     "plugin without a group": (replace(silent(PROMOTED), group=GroupState(name="")), {}, FORBIDS),
@@ -236,19 +246,19 @@ OUTDATED: dict[str, tuple[list[Instance], bool]] = {
 
 @pytest.mark.parametrize(("servers", "expected"), OUTDATED.values(), ids=OUTDATED)
 def test_former_mariadb_primary_is_compared_by_its_log(servers: list[Instance], expected: bool) -> None:
-    assert bool(why_abandons(Situation(snapshot(*servers), P, NOW), servers[-1])) is expected
+    assert bool(why_abandons(Situation(cluster_of(*servers), P, NOW), servers[-1])) is expected
 
 
 CONFIRMED = DurabilityState(primary=key_to_proto(P), strict=True)
 CONFIRMED.read_time.FromDatetime(NOW - timedelta(minutes=1))
-STRICT = PlanningPolicy(durability=Durability.STRICT, remembered=CONFIRMED)
+STRICT = {"policy": Policy(durability=Durability.STRICT), "remembered": CONFIRMED}
 FROZEN = mariadb_primary(reading=READ, commit_wait=STALLED.commit_wait)
 BEHIND = mariadb_replica("a", 99)
 LAST_COMMIT: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "it waits, and cannot be sent": ([FROZEN, BEHIND], {}, False),
     "the primary can send it": ([mariadb_primary(reading=READ), BEHIND], {}, True),
     "a replica has it": ([FROZEN, BEHIND, mariadb_replica("b", 100)], {}, True),
-    "durability is not strict": ([FROZEN, BEHIND], {"policy": PlanningPolicy(remembered=CONFIRMED)}, True),
+    "durability is not strict": ([FROZEN, BEHIND], {"policy": Policy()}, True),
     "a restarted replica may have lost it": ([FROZEN, replace(BEHIND, uptime=timedelta(seconds=1))], {}, True),
     "the fence has completed it": ([FROZEN, BEHIND], {"fence": FenceResult(1, StepState.DONE, reading=FROZEN)}, True),
     "MySQL shows only completed commits": ([STALLED, replica("a", 99)], {}, True),
@@ -257,7 +267,7 @@ LAST_COMMIT: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
 
 @pytest.mark.parametrize(("servers", "facts", "objects"), LAST_COMMIT.values(), ids=LAST_COMMIT)
 def test_last_commit_of_a_stalled_primary(servers: list[Instance], facts: dict[str, Any], objects: bool) -> None:
-    assert bool(why_abandons(situation(*servers, **{"policy": STRICT, **facts}), servers[1])) is objects
+    assert bool(why_abandons(situation(*servers, **(STRICT | facts)), servers[1])) is objects
 
 
 @pytest.mark.parametrize(
@@ -315,7 +325,7 @@ def test_donor(donor: dict[str, Any], candidate: dict[str, Any], facts: dict[str
     assert str(donation(fleet, replica("a", **candidate), B) or "") == (f"{uuid(1)}:101-105" if hands_over else "")
 
 
-IMPORTS = {"policy": PlanningPolicy(upstreams=(Upstream(replica("p", source=key("x")).channels[0]),))}
+IMPORTS = recorded(imports=True)
 WITH_IMPORT: dict[str, Any] = {"executed_gtid_set": f"{gtids(100)},{THIRD}"}
 FILTERED, DETACHED = replica("a", settings=FILTERS), replica("b", channels=())
 ORIGINALS: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
@@ -323,13 +333,17 @@ ORIGINALS: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "no filters": ([replica("a"), DETACHED], REPLACED, False),
     "an operator has asked": ([FILTERED, DETACHED], {**REPLACED, "automatic": False}, False),
     "it was never the primary": ([FILTERED, DETACHED], {}, False),
-    "the cluster has no record": ([FILTERED, DETACHED], {"former_primaries": None}, False),
+    "the cluster has no record": ([FILTERED, DETACHED], {"record": None}, False),
     "it does not respond": ([FILTERED, silent(DETACHED)], REPLACED, False),
     "it has rejoined": ([FILTERED, replica("b")], REPLACED, False),
     "it has less": ([FILTERED, replica("b", 90, channels=())], REPLACED, False),
-    "it lacks only imports": ([replace(FILTERED, **WITH_IMPORT), DETACHED], REPLACED | IMPORTS, True),
-    "the primary was set back": ([FILTERED, RUNNING], {"recorded_position": gtids(110)}, True),
-    "the primary has lost nothing": ([FILTERED, RUNNING], {"recorded_position": gtids(100)}, False),
+    "it lacks only imports": (
+        [replace(FILTERED, **WITH_IMPORT), DETACHED],
+        recorded(imports=True, deposed=DETACHED),
+        True,
+    ),
+    "the primary was set back": ([FILTERED, RUNNING], recorded(gtids(110)), True),
+    "the primary has lost nothing": ([FILTERED, RUNNING], recorded(gtids(100)), False),
 }
 
 
@@ -347,12 +361,13 @@ INHERITED = replica("b", executed_gtid_set=THIRD, channels=())
 IMPORTING = primary(reading=READ, **WITH_IMPORT)
 RESTORED = with_log(FOLLOWING, "0-1-100", "0-1-100", "0-1-90")
 BY_RECORD: dict[str, tuple[InstanceKey, list[Instance], dict[str, Any], str]] = {
-    "the primary has a new UUID": (A, [EMPTY, replica("b", 110, channels=())], {"failed_uuid": uuid(1)}, MORE),
-    "the primary had inherited them": (A, [INHERITED], {"recorded_position": THIRD}, THIRD),
-    "the primary never had them": (A, [INHERITED], {"recorded_position": gtids(100)}, ""),
-    "the position in the record is unreadable": (A, [INHERITED], {"recorded_position": "…"}, ""),
-    "a holder has another flavor": (A, [mariadb_replica("b", 110)], {"recorded_position": THIRD, **IMPORTS}, ""),
-    "a holder has an unknown position": (A, [replica("b", flavor=None)], {"recorded_position": THIRD}, ""),
+    "the primary has a new UUID": (A, [EMPTY, replica("b", 110, channels=())], {}, MORE),
+    "the cluster has no record": (A, [replica("b", 110, channels=())], {"record": None}, MORE),
+    "the primary had inherited them": (A, [INHERITED], recorded(THIRD), THIRD),
+    "the primary never had them": (A, [INHERITED], recorded(gtids(100)), ""),
+    "the position in the record is unreadable": (A, [INHERITED], recorded("…"), ""),
+    "a holder has another flavor": (A, [mariadb_replica("b", 110)], recorded(THIRD, imports=True), ""),
+    "a holder has an unknown position": (A, [replica("b", flavor=None)], recorded(THIRD), ""),
     "the primary has imported more": (A, [IMPORTING], IMPORTS, ""),
     "a replica has imported more": (A, [replica("b", **WITH_IMPORT)], IMPORTS, THIRD),
     "the primary will import them": (P, [RUNNING, replica("b", **WITH_IMPORT)], IMPORTS, ""),

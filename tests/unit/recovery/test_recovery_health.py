@@ -16,13 +16,13 @@ from primacy.recovery.v1 import node_report_pb2
 
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
-from services.recovery.core.health.accounts import ReplicationUser, account_problems
-from services.recovery.core.health.group import GroupView, why_blind
-from services.recovery.core.health.readiness import login_failed
-from services.recovery.core.health.verdict import OF_ANALYSIS
-from services.recovery.core.hooks import Hook, HookPoint, Hooks, RunProgram
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.health import HealthMonitor
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
+from services.recovery.health.accounts import ReplicationUser, account_problems
+from services.recovery.health.group import GroupView, why_blind
+from services.recovery.health.monitor import HealthMonitor
+from services.recovery.health.readiness import login_failed
+from services.recovery.health.verdict import OF_ANALYSIS
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
@@ -61,7 +61,7 @@ class Scene:
         self.node, self.now = Node(FakeFleet(*servers)), NOW
         self.state = self.node.node_state
         self.state.replace_topology(snapshot(*servers))
-        self.state.change_primaries([PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1)], first=True)
+        self.state.change_primaries([ClusterRecord(CLUSTER, "shop", P, uuid(1), 1)], first=True)
         proven = [Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS]
         self.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=proven)], first=True)
         status = GetStatusResponse(quorum_have=2, quorum_need=2)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from services.recovery.core.health.lag_history import LagHistory
+from services.recovery.health.lag_history import LagHistory
 
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 SECOND, MINUTE = timedelta(seconds=1), timedelta(minutes=1)

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import StepState
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.safety.loss import actual_loss, corrected
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps.fence import FenceResult
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
@@ -26,13 +26,13 @@ from tests.support.recovery.topologies import (
     SEMI_SYNC,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     mariadb_primary,
     mariadb_replica,
     planned,
     primary,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -42,7 +42,7 @@ def loss(failed: Instance, *replicas: Instance, fenced: str | None = None) -> Lo
     if fenced is not None:
         failed = replace(failed, executed_gtid_set=fenced, reading=READ, read_only=True)
         fence = FenceResult(1, StepState.DONE, reading=failed)
-    return plan_failover(Situation(snapshot(failed, *replicas), P, NOW, fence=fence)).loss
+    return plan_failover(Situation(cluster_of(failed, *replicas), P, NOW, fence=fence)).loss
 
 
 def test_primary_that_is_cut_off_and_can_fall_back_proves_nothing() -> None:
@@ -86,7 +86,7 @@ def test_plan_for_a_living_primary_does_not_count_what_its_replicas_received_sin
     read_before = replica("a", 105, semi_sync=ACKER), replica("b", 103, semi_sync=ACKER)
     assert planned(busy, *read_before).loss.state is LossState.PROVEN_NONE
     assert loss(replace(busy, reading=UNREADABLE), *read_before).state is not LossState.PROVEN_NONE
-    begun = Situation(snapshot(busy, *read_before), P, NOW, between=frozenset(), ended=frozenset([P]))
+    begun = Situation(cluster_of(busy, *read_before), P, NOW, between=frozenset(), ended=frozenset([P]))
     assert plan_failover(begun).loss.transaction_count == 15
 
 
@@ -149,10 +149,10 @@ def test_successor_with_filters_has_the_gtids_of_what_it_leaves_out_and_so_prove
 def test_former_primary_that_some_accounts_can_still_write_to_proves_nothing() -> None:
     instance = primary(reading=READ)
     fence = FenceResult(1, StepState.DONE, reading=replace(instance, executed_gtid_set=gtids(100)))
-    assert Situation(snapshot(instance), P, NOW, fence=fence).fenced == MysqlGtidSet.parse(gtids(100))
+    assert Situation(cluster_of(instance), P, NOW, fence=fence).fenced == MysqlGtidSet.parse(gtids(100))
     assert actual_loss(RECOVERY, fence, replica("a"))[0].state is LossState.PROVEN_NONE
     leaking = replace(fence, still_written=True)
-    assert Situation(snapshot(instance), P, NOW, fence=leaking).fenced is None
+    assert Situation(cluster_of(instance), P, NOW, fence=leaking).fenced is None
     assert actual_loss(RECOVERY, leaking, replica("a"))[0].state is LossState.UNKNOWN
 
 

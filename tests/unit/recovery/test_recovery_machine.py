@@ -13,18 +13,17 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import PromotionPosition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.promote import PromoteCommand
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.topologies import CLUSTER, NOW, P, gtids, key, primary, replica, uuid
+from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, gtids, key, primary, replica, uuid
 
-NO_WAIT: Final = PlanningPolicy(replica_wait=timedelta())
+NO_WAIT: Final = Policy(replica_wait=timedelta())
 
 
 def recovery(kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
@@ -32,9 +31,9 @@ def recovery(kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
 
 
 def run(
-    fleet: FakeFleet, journal: Journal | None = None, commands: int = 1000, policy: PlanningPolicy = DEFAULT_POLICY
+    fleet: FakeFleet, journal: Journal | None = None, commands: int = 1000, policy: Policy = DEFAULT_POLICY
 ) -> Recovery:
-    machine = RecoveryMachine(recovery(), policy=policy)
+    machine = RecoveryMachine(recovery(), cluster=cluster_of(policy=policy))
     journal = journal or Journal(machine.recovery)
     drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     return machine.recovery
@@ -178,7 +177,7 @@ def test_recovery_is_not_cancelled_once_its_promotion_began() -> None:
 @pytest.mark.parametrize("kind", [StepKind.APPLY, StepKind.PROMOTE])
 def test_choice_that_died_before_its_promotion_is_replaced(kind: StepKind) -> None:
     fleet = fleet_of_three()
-    machine = RecoveryMachine(recovery(), policy=NO_WAIT)
+    machine = RecoveryMachine(recovery(), cluster=cluster_of(policy=NO_WAIT))
 
     def kill_choice(command: Command) -> None:
         if command.step.kind is kind and command.step.instance == key("a"):
@@ -285,7 +284,7 @@ def test_nobody_else_is_promoted_where_a_successor_may_have_been_when_who_fed_it
 
 def test_policy_steers_the_choice_of_the_real_thing() -> None:
     fleet = fleet_of_three()
-    machine = RecoveryMachine(recovery(), policy=PlanningPolicy(promotion_ignore_hosts=("^a:",)))
+    machine = RecoveryMachine(recovery(), cluster=cluster_of(policy=Policy(promotion_ignore_hosts=("^a:",))))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet)
     assert fleet.writable() == ["c"]
 
@@ -352,7 +351,7 @@ def test_choice_that_died_in_its_promotion_is_not_replaced() -> None:
     assert fleet.writable() == []
 
 
-def ended_in_its_promotion(policy: PlanningPolicy, *, alone: bool = False) -> tuple[FakeFleet, Recovery]:
+def ended_in_its_promotion(policy: Policy, *, alone: bool = False) -> tuple[FakeFleet, Recovery]:
     """Let the choice take writes and its process end, before anybody wrote how its promotion went."""
     fleet = fleet_of_three()
     journal = Journal(recovery(), left=2)
@@ -362,7 +361,7 @@ def ended_in_its_promotion(policy: PlanningPolicy, *, alone: bool = False) -> tu
     ended = {key(name) for name in ("abc" if alone else "a")}
     fleet.dead |= ended
     fleet.gone |= ended
-    machine = RecoveryMachine(journal.recovery, policy=policy)
+    machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy))
     drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     return fleet, journal.recovery
 
@@ -380,12 +379,12 @@ def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availabil
 @pytest.mark.parametrize(
     "policy",
     [
-        pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=1000), id="bounded"),
-        pytest.param(PlanningPolicy(loss_rule=LossRule.LOSSLESS), id="lossless"),
-        pytest.param(PlanningPolicy(fence_required=True), id="a fence is demanded"),
+        pytest.param(Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=1000), id="bounded"),
+        pytest.param(Policy(loss_rule=LossRule.LOSSLESS), id="lossless"),
+        pytest.param(Policy(fence_required=True), id="a fence is demanded"),
     ],
 )
-def test_it_is_left_to_a_person_where_policy_allows_no_such_loss(policy: PlanningPolicy) -> None:
+def test_it_is_left_to_a_person_where_policy_allows_no_such_loss(policy: Policy) -> None:
     fleet, finished = ended_in_its_promotion(policy)
     assert finished.state is RecoveryState.FAILED
     assert fleet.writable() == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.hooks import HookCall, HookFacts, HookOutcome, HookPoint
+from services.recovery.core.model.hooks import HookCall, HookFacts, HookOutcome, HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.steps.publish import StoreCommand

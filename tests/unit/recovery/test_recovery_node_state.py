@@ -8,7 +8,8 @@ import pytest
 from primacy.consensus.v1 import consensus_pb2
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.finding import Finding, PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import leadership_from_proto
@@ -93,7 +94,7 @@ def test_ended_findings_are_forgotten() -> None:
 
 def test_answer_of_an_older_epoch_is_refused() -> None:
     node_state = NodeState()
-    newer = PublishedPrimary(CLUSTER, "shop", key("a"), "u", 3)
+    newer = ClusterRecord(CLUSTER, "shop", key("a"), "u", 3)
     node_state.change_primaries([newer, replace(newer, endpoint=P, epoch=2)], first=True)
     assert node_state.primaries[CLUSTER] == newer
 
@@ -109,7 +110,7 @@ def test_cluster_is_found_by_id_or_exact_alias() -> None:
 
 async def test_alias_that_another_cluster_has_is_not_written_to_the_directory() -> None:
     node = Node(FakeFleet(primary()))
-    first = PublishedPrimary("c1", "shop", P, uuid(1), epoch=1)
+    first = ClusterRecord("c1", "shop", P, uuid(1), epoch=1)
     for number, each in enumerate((first, replace(first, cluster_id="c2"), replace(first, epoch=2))):
         await node.app.node.publish(str(number), 7, each)
     assert [each.alias for each in node.node_state.primaries.values()] == ["shop", str(P)]

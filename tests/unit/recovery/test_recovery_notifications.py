@@ -9,13 +9,12 @@ import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import FleetHealth
 
-from services.recovery.core.health.verdict import cluster_health, problem
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.recovery import PhaseTiming, Recovery
+from services.recovery.core.model.recovery import PhaseTiming, Recovery, trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.steps.operations import SetReadOnly
-from services.recovery.core.trace import trace_headers, trace_ids, trace_of
+from services.recovery.health.verdict import cluster_health, problem
 from services.recovery.integrations.notifications.messages import (
     Notification,
     Severity,
@@ -25,6 +24,7 @@ from services.recovery.integrations.notifications.messages import (
     of_lost_quorum,
     of_recovery,
 )
+from services.recovery.integrations.traces.spans import trace_headers, trace_of
 from services.shared.topology.key import InstanceKey
 
 START = datetime(2026, 12, 24, 3, 0, 0, tzinfo=UTC)

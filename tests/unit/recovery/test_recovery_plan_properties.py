@@ -12,10 +12,9 @@ from hypothesis import strategies as st
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import missing, union_all
+from services.recovery.core.servers.positions import missing, union_all
 from services.shared.mysql.gtid import parse_gtid_set
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
@@ -42,7 +41,7 @@ REPLICA = st.fixed_dictionaries(
 )
 FLEET = st.lists(REPLICA, max_size=6)
 POLICY = st.builds(
-    PlanningPolicy,
+    Policy,
     prevent_cross_data_center=st.booleans(),
     prevent_cross_region=st.booleans(),
     fail_promotion_if_applier_behind=st.booleans(),
@@ -58,7 +57,7 @@ def servers(fleet: list[dict[str, Any]]) -> list[Instance]:
 
 @given(FLEET, POLICY, KIND, st.randoms(use_true_random=False))
 def test_order_of_the_readings_plays_no_part(
-    fleet: list[dict[str, Any]], policy: PlanningPolicy, kind: RecoveryKind, chance: random.Random
+    fleet: list[dict[str, Any]], policy: Policy, kind: RecoveryKind, chance: random.Random
 ) -> None:
     instances = servers(fleet)
     shuffled = instances.copy()
@@ -68,9 +67,7 @@ def test_order_of_the_readings_plays_no_part(
 
 
 @given(FLEET, POLICY, KIND)
-def test_nobody_is_promoted_who_must_not_be(
-    fleet: list[dict[str, Any]], policy: PlanningPolicy, kind: RecoveryKind
-) -> None:
+def test_nobody_is_promoted_who_must_not_be(fleet: list[dict[str, Any]], policy: Policy, kind: RecoveryKind) -> None:
     instances = {each.key: each for each in servers(fleet)}
     made = planned(*instances.values(), policy=policy, kind=kind, target=key("a"), any_target=True)
     for step in made.steps:
@@ -86,7 +83,7 @@ def test_nobody_is_promoted_who_must_not_be(
 
 
 @given(FLEET, POLICY)
-def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: PlanningPolicy) -> None:
+def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: Policy) -> None:
     instances = {each.key: each for each in servers(fleet)}
     made = planned(*instances.values(), policy=policy)
     if made.successor is None or all(
@@ -104,9 +101,7 @@ def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: 
 
 
 @given(FLEET, POLICY, KIND)
-def test_every_replica_is_accounted_for(
-    fleet: list[dict[str, Any]], policy: PlanningPolicy, kind: RecoveryKind
-) -> None:
+def test_every_replica_is_accounted_for(fleet: list[dict[str, Any]], policy: Policy, kind: RecoveryKind) -> None:
     made = planned(*servers(fleet), policy=policy, kind=kind, target=key("a"), any_target=True)
     chosen = [each for each in made.candidates if each.verdict is CandidateVerdict.CHOSEN]
     assert [each.rank for each in made.candidates if each.rank] == list(range(1, 1 + sum(
@@ -125,6 +120,6 @@ def test_every_replica_is_accounted_for(
 
 
 @given(FLEET, POLICY)
-def test_nobody_is_promoted_only_if_nobody_may_be(fleet: list[dict[str, Any]], policy: PlanningPolicy) -> None:
+def test_nobody_is_promoted_only_if_nobody_may_be(fleet: list[dict[str, Any]], policy: Policy) -> None:
     made = planned(*servers(fleet), policy=replace(policy, loss_rule=LossRule.AVAILABILITY_FIRST))
     assert made.successor is not None or all(each.verdict is CandidateVerdict.REFUSED for each in made.candidates)

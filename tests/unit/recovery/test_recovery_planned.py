@@ -10,16 +10,16 @@ import pytest
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
-from services.recovery.core.policy import PlanningPolicy
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.topologies import CLUSTER, NOW, READ, P, primary, replica
+from tests.support.recovery.topologies import CLUSTER, NOW, READ, P, cluster_of, primary, replica
 
 READ_ONLY = RecoveryKind.READ_ONLY_PRIMARY
-ALL = PlanningPolicy(recover_read_only_primary=True)
+ALL = Policy(recover_read_only_primary=True)
 
 
 def acker(name: str, enabled: bool) -> Instance:
@@ -34,11 +34,13 @@ def waiting(count: int, clients: int, **facts: Any) -> Instance:
 def run(
     kind: RecoveryKind,
     over: FakeFleet,
-    policy: PlanningPolicy = ALL,
+    policy: Policy = ALL,
     journal: Journal | None = None,
     commands: int = 1000,
 ) -> Recovery:
-    machine = RecoveryMachine(Recovery("r-1", kind, CLUSTER, P, start_time=NOW, fencing_token=7), policy=policy)
+    machine = RecoveryMachine(
+        Recovery("r-1", kind, CLUSTER, P, start_time=NOW, fencing_token=7), cluster=cluster_of(policy=policy)
+    )
     journal = journal or Journal(machine.recovery)
     actions = machine.start(over.snapshot(), NOW)
     drive(machine, actions, journal, over, commands)
@@ -57,7 +59,7 @@ def test_read_only_primary_is_made_writable_where_policy_allows_it() -> None:
 
 def test_what_no_policy_allows_changes_nothing_and_is_named() -> None:
     over = FakeFleet(waiting(1, 0, read_only=True), acker("a", False))
-    finished = run(READ_ONLY, over, PlanningPolicy())
+    finished = run(READ_ONLY, over, Policy())
     assert finished.state is RecoveryState.FAILED
     assert "is off" in finished.error or "are off" in finished.error
     assert over.statements == []
@@ -70,7 +72,7 @@ def test_next_leader_finishes_what_the_dead_one_left(commands: int) -> None:
     try:
         run(READ_ONLY, over, journal=journal, commands=commands)
     except Crash:
-        machine = RecoveryMachine(replace(journal.recovery, fencing_token=9), policy=ALL)
+        machine = RecoveryMachine(replace(journal.recovery, fencing_token=9), cluster=cluster_of(policy=ALL))
         drive(machine, machine.resume(over.snapshot(), NOW), journal, over)
     assert journal.recovery.state is RecoveryState.SUCCEEDED, journal.recovery
     assert enabled(over) == ["a", "b", "c"]

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine import dry_run
 from services.recovery.core.model.plan import CandidateVerdict, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps.fence import fence_step
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
@@ -21,6 +21,7 @@ from tests.support.recovery.topologies import (
     NOW,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     key,
     mariadb_primary,
@@ -28,12 +29,11 @@ from tests.support.recovery.topologies import (
     names,
     primary,
     replica,
-    snapshot,
 )
 
 
 def plan(*replicas: Instance, failed: Instance | None = None) -> Any:
-    return dry_run.plan(Situation(snapshot(failed or primary(), *replicas), P, NOW))
+    return dry_run.plan(Situation(cluster_of(failed or primary(), *replicas), P, NOW))
 
 
 ORDER = [

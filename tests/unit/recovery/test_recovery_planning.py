@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.planning import kind_if_dead
-from services.recovery.core.situation import Situation
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from tests.support.recovery.topologies import (
@@ -20,6 +20,7 @@ from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
     P,
+    cluster_of,
     entry,
     gtids,
     hosts,
@@ -28,7 +29,6 @@ from tests.support.recovery.topologies import (
     planned,
     primary,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -83,7 +83,7 @@ def test_replica_is_promoted_if_both_co_primaries_are_dead() -> None:
 
 
 def test_best_replica_is_promoted_beside_a_read_only_primary_where_policy_allows_it() -> None:
-    free = PlanningPolicy(co_primary_must_promote_other=False)
+    free = Policy(co_primary_must_promote_other=False)
     dead, other = pair({"received": 90, "read_only": True})
     made = co(dead, other, replica("a", 100), policy=free)
     assert made.successor == key("a")
@@ -94,7 +94,7 @@ def test_best_replica_is_promoted_beside_a_read_only_primary_where_policy_allows
 
 def test_place_vetoes_no_co_primary() -> None:
     dead, other = pair({"data_center": "west"})
-    assert co(dead, other, policy=PlanningPolicy(prevent_cross_data_center=True)).successor == key("o")
+    assert co(dead, other, policy=Policy(prevent_cross_data_center=True)).successor == key("o")
     assert co(primary(), replica("a")).refusal is PlanRefusal.PRIMARY_NOT_FOUND
 
 
@@ -109,15 +109,15 @@ KINDS = [
 
 @pytest.mark.parametrize(("instances", "kind"), KINDS)
 def test_place_in_the_topology_says_what_its_death_is(instances: tuple[Instance, ...], kind: RecoveryKind) -> None:
-    assert kind_if_dead(Situation(snapshot(*instances), P, NOW)) is kind
+    assert kind_if_dead(Situation(cluster_of(*instances), P, NOW)) is kind
 
 
 # A read-only primary.
 
-WRITABLE = PlanningPolicy(recover_read_only_primary=True)
+WRITABLE = Policy(recover_read_only_primary=True)
 READ_ONLY = [
     pytest.param({}, WRITABLE, None, id="made writable"),
-    pytest.param({}, PlanningPolicy(), PlanRefusal.NOT_ENABLED, id="off"),
+    pytest.param({}, Policy(), PlanRefusal.NOT_ENABLED, id="off"),
     pytest.param({"read_only": False}, WRITABLE, PlanRefusal.NOTHING_TO_DO, id="takes writes"),
     pytest.param({"reading": UNREADABLE}, WRITABLE, PlanRefusal.PRIMARY_NOT_HEALTHY, id="does not respond"),
     pytest.param({"channels": replica("x").channels}, WRITABLE, PlanRefusal.PRIMARY_NOT_UNIQUE, id="a replica"),
@@ -125,7 +125,7 @@ READ_ONLY = [
 
 
 @pytest.mark.parametrize(("facts", "policy", "refusal"), READ_ONLY)
-def test_read_only_primary(facts: dict[str, Any], policy: PlanningPolicy, refusal: PlanRefusal | None) -> None:
+def test_read_only_primary(facts: dict[str, Any], policy: Policy, refusal: PlanRefusal | None) -> None:
     server = primary(**{"read_only": True, "reading": READ, **facts})
     made = planned(server, kind=RecoveryKind.READ_ONLY_PRIMARY, policy=policy)
     assert made.refusal is refusal
@@ -229,7 +229,7 @@ TARGETS = [
     pytest.param([healthy("a", 90), healthy("b", 95)], {"target": key("a")}, "a", None, id="siblings may be ahead"),
     pytest.param(
         [healthy("a", region="us")],
-        {"policy": PlanningPolicy(prevent_cross_region=True)},
+        {"policy": Policy(prevent_cross_region=True)},
         None,
         PlanRefusal.VETO,
         id="place",

@@ -11,18 +11,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import applied_all, as_applied
 from services.recovery.core.procedures.planning import plan_recovery
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.positions import applied_all, as_applied
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
-from services.shared.registry.policy import Durability, LossRule
+from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import MariadbGtidState
@@ -36,19 +36,21 @@ from tests.support.recovery.topologies import (
     SEMI_SYNC,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     key,
     mariadb_primary,
     mariadb_replica,
     planned,
     primary,
+    record_of,
     replica,
     snapshot,
 )
 
 
-def policy_of(recovery: Recovery) -> PlanningPolicy:
-    return PlanningPolicy(durability=Durability.STRICT if recovery.kind is RecoveryKind.RECONCILE else None)
+def policy_of(recovery: Recovery) -> Policy:
+    return Policy(durability=Durability.STRICT if recovery.kind is RecoveryKind.RECONCILE else None)
 
 
 def fleet_of(*servers: Instance) -> FakeFleet:
@@ -61,8 +63,8 @@ def recovery_of(kind: RecoveryKind, **facts: Any) -> Recovery:
     return Recovery("r-1", kind, CLUSTER, facts.pop("failed", P), started_by="ada", start_time=NOW, **facts)
 
 
-def run(fleet: FakeFleet, recovery: Recovery, policy: PlanningPolicy | None = None, **options: Any) -> Recovery:
-    machine = RecoveryMachine(recovery, policy=policy or policy_of(recovery))
+def run(fleet: FakeFleet, recovery: Recovery, policy: Policy | None = None, **options: Any) -> Recovery:
+    machine = RecoveryMachine(recovery, cluster=cluster_of(policy=policy or policy_of(recovery)))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(recovery), fleet, **options)
     return machine.recovery
 
@@ -94,7 +96,7 @@ def test_plan_and_run_have_the_same_statements_in_the_same_order(
     old_primary = primary(semi_sync=replace(SEMI_SYNC, clients=len(replicas)))
     servers = [live(name, **facts) for name, facts in zip("abcd", replicas, strict=False)]
     servers.append(old_primary if kind is RecoveryKind.DEAD_PRIMARY else replace(old_primary, reading=READ))
-    policy = PlanningPolicy(loss_rule=rule)
+    policy = Policy(loss_rule=rule)
 
     plan = planned(*servers, kind=kind, policy=policy, any_target=True)
     recovery = run(fleet_of(*servers), recovery_of(kind, options=RecoveryOptions(choose_successor=True)), policy)
@@ -168,7 +170,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
     assert run(undisturbed, recovery).state is RecoveryState.SUCCEEDED
     for crash_at in count():
         fleet, journal = fleet_of(*servers), Journal(recovery, left=crash_at if after == "write" else 1000)
-        machine = RecoveryMachine(recovery, policy=policy_of(recovery))
+        machine = RecoveryMachine(recovery, cluster=cluster_of(policy=policy_of(recovery)))
         try:
             drive(
                 machine, machine.start(fleet.snapshot(), NOW), journal, fleet, crash_at if after == "command" else 1000
@@ -178,7 +180,8 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
             journal.left = 1000
         steps = tuple(step_from_proto(step_to_proto(step)) for step in journal.recovery.steps)
         machine = RecoveryMachine(
-            recovery_from_proto(recovery_to_proto(journal.recovery), steps), policy=policy_of(recovery)
+            recovery_from_proto(recovery_to_proto(journal.recovery), steps),
+            cluster=cluster_of(policy=policy_of(recovery)),
         )
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
         assert journal.recovery.state is RecoveryState.SUCCEEDED, (crash_at, journal.recovery.error)
@@ -234,7 +237,7 @@ def test_choice_counts_the_replicas_that_it_would_lose(rule: PromotionRule) -> N
 def test_plan_for_a_busy_primary_allows_for_replicas_that_were_read_later() -> None:
     servers = primary(reading=READ), live("a", received=105), live("b", received=110)
     for kind in (RecoveryKind.SWITCHOVER, RecoveryKind.FORCED_TAKEOVER):
-        plan = planned(*servers, kind=kind, target=key("a"), policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
+        plan = planned(*servers, kind=kind, target=key("a"), policy=Policy(loss_rule=LossRule.LOSSLESS))
         assert plan.successor == key("a"), plan.refusal_reason
 
 
@@ -262,12 +265,12 @@ def test_transactions_that_only_the_replica_of_a_dead_replica_has_are_kept() -> 
 
 def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
     former = replica("f", 10, read_only=False, channels=())
-    assert planned(primary(), former, former_primaries=frozenset([former.key])).successor is None
+    assert planned(primary(), former, cluster=cluster_of(record=record_of(primary(), deposed=former))).successor is None
 
 
 def test_replica_whose_promotion_was_refused_feeds_and_follows_the_next_candidate() -> None:
     topology = snapshot(primary(), replica("a", 110), replica("b", 100))
-    plan = plan_recovery(Situation(topology, P, NOW, excluded={key("a"): "a privilege is missing"}))
+    plan = plan_recovery(Situation(Cluster(snapshot=topology), P, NOW, excluded={key("a"): "a privilege is missing"}))
     assert (plan.successor, plan.interim, plan.lost_replicas, plan.loss.gtid_set) == (key("b"), key("a"), (), "")
 
 

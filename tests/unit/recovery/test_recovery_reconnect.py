@@ -9,12 +9,12 @@ from typing import Any, Final
 from services.recovery.core.cluster.earlier_recoveries import PAUSE
 from services.recovery.core.cluster.gates import first_blocker
 from services.recovery.core.cluster.registry_gates import GateContext
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
-from services.recovery.core.situation import Situation
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.channel import ThreadState
@@ -26,13 +26,13 @@ from tests.support.recovery.topologies import (
     NOW,
     UNREADABLE,
     P,
+    cluster_of,
     hosts,
     key,
     mariadb_primary,
     mariadb_replica,
     primary,
     replica,
-    snapshot,
 )
 from tests.support.registry_items import setting_item
 
@@ -87,9 +87,9 @@ def test_one_that_cannot_does_not_keep_the_others_from_it() -> None:
 def test_mariadb_replica_with_a_backlog_reconnects_only_while_its_applier_runs() -> None:
     applies = mariadb_replica("b", executed=90, io_state=ThreadState.ON)
     receives = mariadb_replica("a", executed=90, io_state=ThreadState.ON, sql_state=ThreadState.OFF)
-    made = plan(Situation(snapshot(mariadb_primary(), receives, applies), P, NOW, kind=RECONNECT))
+    made = plan(Situation(cluster_of(mariadb_primary(), receives, applies), P, NOW, kind=RECONNECT))
     assert hosts(made, StepKind.RECONNECT) == ["b"]
-    made = plan(Situation(snapshot(mariadb_primary(), receives), P, NOW, kind=RECONNECT))
+    made = plan(Situation(cluster_of(mariadb_primary(), receives), P, NOW, kind=RECONNECT))
     assert made.successor is None
     assert "delete its relay log" in made.candidates[0].reason
 
@@ -105,7 +105,7 @@ def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tup
 def ask(finding: Finding, *records: JournalRecord, registry: Registry | None = None) -> BlockerKind | None:
     policy = effective_policy({}, Policy(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
-    seen = GateContext(leads, True, policy, records, NOW, registry=registry or Registry())
+    seen = GateContext(cluster_of(), leads, True, policy, records, NOW, registry=registry or Registry())
     blocked = first_blocker(finding, seen)
     return blocked.blocker if blocked else None
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.planning import plan_recovery
-from services.recovery.core.situation import Situation
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -27,6 +27,7 @@ from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
     P,
+    cluster_of,
     entry,
     gtids,
     hosts,
@@ -47,8 +48,8 @@ MUST, PREFER, PREFER_NOT, MUST_NOT = (
     PromotionRule.PREFER_NOT,
     PromotionRule.MUST_NOT,
 )
-NO_OTHER_CENTER = PlanningPolicy(prevent_cross_data_center=True)
-NO_OTHER_REGION = PlanningPolicy(prevent_cross_region=True)
+NO_OTHER_CENTER = Policy(prevent_cross_data_center=True)
+NO_OTHER_REGION = Policy(prevent_cross_region=True)
 
 
 def test_example_e1_the_preferred_one_takes_over_from_the_most_advanced() -> None:
@@ -167,7 +168,7 @@ CHOSEN = [
     ),
     pytest.param(
         {"a": {}, "b": {"received": 90, "promotion_rule": PREFER}},
-        PlanningPolicy(promotion_ignore_hosts=("^b:",)),
+        Policy(promotion_ignore_hosts=("^b:",)),
         "a",
         id="preferred and excluded",
     ),
@@ -175,10 +176,10 @@ CHOSEN = [
 
 
 @pytest.mark.parametrize(("servers", "policy", "chosen"), CHOSEN)
-def test_who_is_promoted(servers: dict[str, dict[str, Any]], policy: PlanningPolicy | None, chosen: str) -> None:
+def test_who_is_promoted(servers: dict[str, dict[str, Any]], policy: Policy | None, chosen: str) -> None:
     replicas = [replica(name, **facts) for name, facts in servers.items()]
     for order in itertools.permutations(replicas):
-        assert planned(primary(), *order, policy=policy or PlanningPolicy()).successor == key(chosen)
+        assert planned(primary(), *order, policy=policy or Policy()).successor == key(chosen)
 
 
 def test_replica_of_the_most_advanced_one_may_take_over_from_it() -> None:
@@ -208,10 +209,12 @@ def test_replica_that_cannot_follow_the_successor_follows_the_one_that_fed_it() 
 def test_who_died_or_did_not_catch_up_is_not_tried_again() -> None:
     servers = (primary(), replica("a"), replica("b", 90, promotion_rule=PREFER))
     assert planned(*servers).successor == key("b")
-    assert plan_recovery(Situation(snapshot(*servers), P, NOW, passed_over=frozenset({key("b")}))).successor == key("a")
-    assert plan_recovery(Situation(snapshot(*servers), P, NOW, excluded={key("b"): "it died"})).successor == key("a")
+    assert plan_recovery(Situation(cluster_of(*servers), P, NOW, passed_over=frozenset({key("b")}))).successor == key(
+        "a"
+    )
+    assert plan_recovery(Situation(cluster_of(*servers), P, NOW, excluded={key("b"): "it died"})).successor == key("a")
     assert plan_recovery(
-        Situation(snapshot(*servers), P, NOW, stuck={key("b"): "it did not apply what it received"})
+        Situation(cluster_of(*servers), P, NOW, stuck={key("b"): "it did not apply what it received"})
     ).successor == key("a")
 
 
@@ -360,7 +363,9 @@ def test_former_primary_that_takes_no_writes_is_no_second_primary(facts: dict[st
     published = replace(before, clusters={CLUSTER: Cluster(CLUSTER, "shop", primary=P, epoch=2)})
 
     def refusal(known: TopologySnapshot, failed: InstanceKey = P) -> PlanRefusal | None:
-        return plan(Situation(known, failed, NOW, kind=RecoveryKind.FORCED_FAILOVER)).refusal
+        return plan(
+            Situation(replace(cluster_of(), snapshot=known), failed, NOW, kind=RecoveryKind.FORCED_FAILOVER)
+        ).refusal
 
     assert refusal(published) is None
     assert refusal(before) is PlanRefusal.PRIMARY_NOT_UNIQUE, "nobody says which of them it is"

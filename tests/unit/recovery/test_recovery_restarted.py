@@ -9,7 +9,7 @@ import pytest
 
 from services.recovery.core.model.plan import LossState, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.policy import PlanningPolicy
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, ServerSettings
@@ -21,6 +21,7 @@ from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     hosts,
     key,
@@ -40,7 +41,7 @@ RECORD = record_of(replace(RESTARTED, process=PROCESS - 60), FOLLOWER, deposed=F
 
 async def recovered(fleet: FakeFleet) -> list[RecoveryKind]:
     """Return what a node does until the primary is the only writer."""
-    async with running(Node(fleet, planning=PlanningPolicy(rejoin_automatically=False))) as node:
+    async with running(Node(fleet, planning=Policy(rejoin_automatically=False))) as node:
         node.publish(RECORD)
 
         async def settled() -> bool:
@@ -71,7 +72,7 @@ async def test_channels_that_a_power_cut_has_restored_do_not_move_the_role() -> 
 
 
 def test_policy_keeps_a_restarted_primary_read_only() -> None:
-    policy = PlanningPolicy(reopen_restarted_primary=False)
+    policy = Policy(reopen_restarted_primary=False)
     plan = planned(RESTARTED, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a"), policy=policy)
     assert plan.refusal is PlanRefusal.NOT_ENABLED
 
@@ -81,8 +82,8 @@ def test_channel_from_outside_is_never_removed_and_that_of_a_co_primary_stays() 
     assert "replicates from elsewhere:3306" in why_not_reopened(importing)
     servers = (replica("a", source=key("b")), replace(FOLLOWER, server_uuid="partner"))
     for partner, detached in (("partner", []), ("", ["a"])):
-        policy = PlanningPolicy(partner=partner)
-        plan = planned(*servers, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a"), policy=policy)
+        cluster = cluster_of(record=replace(record_of(*servers), partner=partner))
+        plan = planned(*servers, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a"), cluster=cluster)
         assert (plan.successor, hosts(plan, StepKind.DETACH)) == (key("a"), detached)
 
 

@@ -10,9 +10,9 @@ import pytest
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.plan import Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.positions import from_other_sources
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.servers.positions import from_other_sources
 from services.recovery.core.steps.repoint import RepointCommand, repoint_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
@@ -26,6 +26,7 @@ from tests.support.recovery.topologies import (
     READ,
     RECOVERY,
     P,
+    cluster_of,
     gtids,
     hosts,
     key,
@@ -33,8 +34,8 @@ from tests.support.recovery.topologies import (
     names,
     planned,
     primary,
+    record_of,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -115,7 +116,10 @@ def test_one_channel_is_moved_by_hand_although_the_replica_has_more_than_its_new
     both = replace(both, channels=(both.channels[0], replace(both.channels[1], heartbeat_period=PERIOD)))
     request = ChangeRequest(ChangeKind.RELOCATE, key("m"), key("a"), channel="")
     plan = plan_change(
-        ChangeContext(snapshot(primary(reading=READ), replica("a", io_state=ThreadState.ON), both), request, primary=P)
+        ChangeContext(
+            cluster_of(primary(reading=READ), replica("a", io_state=ThreadState.ON), both, record=record_of(primary())),
+            request,
+        )
     )
     assert plan.refusal is None, plan.refusal_reason
     assert all("FOR CHANNEL ''" in statement for statement in plan.steps[0].statements)

@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from services.recovery.core.hooks import Hook, HookPoint, OnFailure
 from services.recovery.core.model.finding import BlockerKind
+from services.recovery.core.model.hooks import Hook, HookPoint, OnFailure
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from tests.support.eventually import eventually

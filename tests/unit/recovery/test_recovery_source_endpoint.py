@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.replicate_from import endpoint_for
+from services.recovery.core.servers.replicate_from import endpoint_for
 from services.shared.topology.channel import ChannelSettings, TlsProfile
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import READ, UNREADABLE, key, primary, replica, snapshot

@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.step import StepState
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.single_writer import Waiver, possible_writers
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps.fence import FenceResult
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.server import CommitWait, WaitCause
-from tests.support.recovery.topologies import NOW, P, key, primary, replica, snapshot
+from tests.support.recovery.topologies import NOW, P, cluster_of, key, primary, replica, snapshot
 
 STALLED = replace(
     primary(), reading=replica("a").reading, read_only=False, commit_wait=CommitWait(NOW, WaitCause.STORAGE)
@@ -29,11 +29,11 @@ def test_waiver_needs_a_complete_lock_out(
 ) -> None:
     topology = snapshot(replace(STALLED, tx_read_only=tx_read_only), replica("a"))
     fence = FenceResult(1, StepState.FAILED, locked_out=locked_out)
-    situation = Situation(topology, P, NOW, PlanningPolicy(fence_required=fence_required), fence=fence)
+    situation = Situation(Cluster(snapshot=topology, policy=Policy(fence_required=fence_required)), P, NOW, fence=fence)
     assert [writer.waiver for writer in possible_writers(situation, key("a"))] == [waiver]
 
 
 def test_lock_out_proves_nothing_about_the_loss() -> None:
-    situation = Situation(snapshot(STALLED, replica("a")), P, NOW)
+    situation = Situation(cluster_of(STALLED, replica("a")), P, NOW)
     assert plan(situation).successor == key("a")
-    assert plan(replace(situation, policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))).successor is None
+    assert plan(situation.with_policy(Policy(loss_rule=LossRule.LOSSLESS))).successor is None

@@ -10,23 +10,22 @@ from primacy.recovery.v1 import cluster_pb2
 
 from services.recovery.api.cluster_server import ClusterServicer
 from services.recovery.controller.declarations import Declarations
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
 from services.recovery.core.cluster.standby_declarations import needing_copy, replacement
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, Role
 from services.shared.runtime import roles
 from services.shared.runtime.authorization import RoleMissing
 from services.shared.runtime.callers import Caller, set_caller
 from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, replica, uuid
 
 PRIMARY, DETACHED = primary(reading=READ), replace(replica("a", 101), channels=())
-MEMBER = Member(DETACHED.server_uuid, DETACHED.key, Role.DIVERGED, subcluster="dr")
+MEMBER = MemberRecord(DETACHED.server_uuid, DETACHED.key, Role.DIVERGED, subcluster="dr")
 
 
 def test_members_of_the_record_and_joining_ones_are_replaced() -> None:
-    elsewhere = Member(uuid(7), key("x"), Role.DIVERGED, subcluster="shop")
-    record = PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1, members=(MEMBER, elsewhere))
-    joining = Member(uuid(8), key("y"), Role.COPYING, subcluster="dr")
+    elsewhere = MemberRecord(uuid(7), key("x"), Role.DIVERGED, subcluster="shop")
+    record = ClusterRecord(CLUSTER, "shop", P, uuid(1), 1, members=(MEMBER, elsewhere))
+    joining = MemberRecord(uuid(8), key("y"), Role.COPYING, subcluster="dr")
     assert needing_copy(record, "dr", [joining]) == [MEMBER, joining]
 
 

@@ -12,8 +12,7 @@ from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState, PromotionCandidate, Refusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -24,6 +23,7 @@ from tests.support.recovery.topologies import (
     NOW,
     SEMI_SYNC,
     P,
+    cluster_of,
     key,
     primary,
     replica,
@@ -44,14 +44,16 @@ def fleet_of_three(failed: Instance | None = None, *, dead: bool = True) -> Fake
     return fleet
 
 
-def run(fleet: FakeFleet, policy: PlanningPolicy = DEFAULT_POLICY, commands: int = 1000) -> Recovery:
+def run(fleet: FakeFleet, policy: Policy = DEFAULT_POLICY, commands: int = 1000) -> Recovery:
     """Carry out a failover; when its leader dies after so many commands the next one goes on."""
-    machine = RecoveryMachine(Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, start_time=NOW), policy=policy)
+    machine = RecoveryMachine(
+        Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, start_time=NOW), cluster=cluster_of(policy=policy)
+    )
     journal = Journal(machine.recovery)
     try:
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     except Crash:
-        machine = RecoveryMachine(journal.recovery, policy=policy)
+        machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy))
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     return journal.recovery
 
@@ -86,16 +88,16 @@ def test_relay_log_of_the_stuck_one_is_kept_and_the_record_names_how_to_get_out_
 
 
 POLICIES = [
-    pytest.param(PlanningPolicy(), "c", id="availability first"),
-    pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED), "c", id="bounded"),
-    pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=10), "c", id="within the bound"),
-    pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=9), "", id="beyond the bound"),
-    pytest.param(PlanningPolicy(loss_rule=LossRule.LOSSLESS), "", id="lossless"),
+    pytest.param(Policy(), "c", id="availability first"),
+    pytest.param(Policy(loss_rule=LossRule.BOUNDED), "c", id="bounded"),
+    pytest.param(Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=10), "c", id="within the bound"),
+    pytest.param(Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=9), "", id="beyond the bound"),
+    pytest.param(Policy(loss_rule=LossRule.LOSSLESS), "", id="lossless"),
 ]
 
 
 @pytest.mark.parametrize(("policy", "successor"), POLICIES)
-def test_policy_says_whether_the_loss_is_accepted(policy: PlanningPolicy, successor: str) -> None:
+def test_policy_says_whether_the_loss_is_accepted(policy: Policy, successor: str) -> None:
     fleet = fleet_of_three(primary(semi_sync=SEMI_SYNC))
     finished = run(fleet, policy)
     assert fleet.writable() == ([successor] if successor else [])
@@ -126,7 +128,7 @@ def test_replica_that_hangs_while_it_is_waited_for_is_replaced() -> None:
     fleet.stuck.clear()
     fleet.hangs.add(key("a"))
     assert "(replica_wait)" in run(fleet).error
-    assert run(fleet, PlanningPolicy(replica_wait=timedelta())).successor == key("c")
+    assert run(fleet, Policy(replica_wait=timedelta())).successor == key("c")
 
 
 def test_whoever_is_chosen_instead_may_be_stuck_as_well() -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.failover import plan_failover
-from services.recovery.core.situation import Situation
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
 from tests.support.recovery.topologies import (
@@ -18,6 +18,7 @@ from tests.support.recovery.topologies import (
     SEMI_SYNC,
     UNREADABLE,
     P,
+    cluster_of,
     entry,
     gtids,
     hosts,
@@ -26,7 +27,6 @@ from tests.support.recovery.topologies import (
     planned,
     primary,
     replica,
-    snapshot,
 )
 
 DEAD = replica("a", 100, reading=UNREADABLE)
@@ -103,6 +103,6 @@ def test_without_a_person_nobody_is_promoted_but_it_is_told_who_could_be() -> No
 
 def test_dead_replica_that_comes_back_in_the_middle_takes_no_part_any_more() -> None:
     back = replace(DEAD, reading=READ)
-    made = plan_failover(Situation(snapshot(primary(), back, below("b")), P, NOW, between=frozenset({key("a")})))
+    made = plan_failover(Situation(cluster_of(primary(), back, below("b")), P, NOW, between=frozenset({key("a")})))
     assert made.successor == key("b")
     assert "was dead when this recovery began" in entry(made, "a").reason

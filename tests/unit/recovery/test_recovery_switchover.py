@@ -9,18 +9,17 @@ from typing import Any, Final
 
 import pytest
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine import dry_run
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import PromotionPosition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.switchover import drain_length
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import Command
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import MariadbGtidState, SemiSync
@@ -33,13 +32,13 @@ from tests.support.recovery.topologies import (
     READ,
     SEMI_SYNC,
     P,
+    cluster_of,
     gtids,
     key,
     mariadb_primary,
     mariadb_replica,
     primary,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -189,7 +188,7 @@ def test_where_nothing_may_be_lost_the_new_primary_waits_before_it_takes_writes(
     acker = replace(ACKER, source_enabled=False)
     source = replace(primary(reading=READ), semi_sync=replace(SEMI_SYNC, replica_enabled=False))
     fleet = FakeFleet(source, healthy("a", semi_sync=acker), healthy("b", semi_sync=acker))
-    machine = RecoveryMachine(recovery(), policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
+    machine = RecoveryMachine(recovery(), cluster=cluster_of(policy=Policy(loss_rule=LossRule.LOSSLESS)))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet)
     promote = machine.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
@@ -521,6 +520,6 @@ def test_co_primary_is_replaced_only_by_its_passive_partner() -> None:
 def test_plan_accepts_a_mariadb_primary_that_was_read_during_a_commit() -> None:
     committing = mariadb_primary(reading=READ, mariadb_gtid_state=MariadbGtidState("", "0-1-101"))
     read_later = mariadb_replica("a", 105, io_state=ThreadState.ON, lag=timedelta())
-    situation = Situation(snapshot=snapshot(committing, read_later), failed=P, kind=RecoveryKind.SWITCHOVER, now=NOW)
+    situation = Situation(cluster_of(committing, read_later), failed=P, kind=RecoveryKind.SWITCHOVER, now=NOW)
 
     assert dry_run.plan(situation).successor == key("a")

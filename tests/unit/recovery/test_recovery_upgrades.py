@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 
 from services.recovery.core.model.errors import WorkRefused
-from services.recovery.core.planned_work.moves import Workplace
-from services.recovery.core.planned_work.upgrades import login_warnings, require_logins
+from services.recovery.core.procedures.planned_work.moves import Workplace
+from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
 from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, AuthPlugin
 from tests.support.recovery.topologies import READ, primary, replica
 

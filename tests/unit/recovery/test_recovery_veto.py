@@ -11,8 +11,7 @@ import pytest
 from services.recovery.core.candidates.eligibility import loss_veto
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.policy import PlanningPolicy
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.topologies import ACKER, READ, SEEN, SEMI_SYNC, entry, key, planned, primary, replica
 
@@ -41,7 +40,7 @@ VETOES = [
 
 @pytest.mark.parametrize(("facts", "policy", "refusal"), VETOES)
 def test_what_cancels_a_promotion(facts: dict[str, Any], policy: dict[str, Any], refusal: Refusal | None) -> None:
-    made = planned(primary(), replica("a", **facts), policy=PlanningPolicy(**policy))
+    made = planned(primary(), replica("a", **facts), policy=Policy(**policy))
     if refusal is None:
         assert (made.successor, made.refusal) == (key("a"), None)
         return
@@ -63,7 +62,7 @@ LAGS = [
 
 @pytest.mark.parametrize(("facts", "promoted"), LAGS)
 def test_time_since_the_primary_failed_is_no_lag(facts: dict[str, Any], promoted: bool) -> None:
-    late, policy = replica("a", reading=LATER, **facts), PlanningPolicy(fail_promotion_on_lag=MINUTE)
+    late, policy = replica("a", reading=LATER, **facts), Policy(fail_promotion_on_lag=MINUTE)
     assert (planned(primary(), late, policy=policy).successor is not None) is promoted
     forced = planned(primary(), late, policy=policy, kind=RecoveryKind.FORCED_FAILOVER)
     assert forced.successor == key("a"), "a failover that a person forces waits for the replica"
@@ -72,12 +71,12 @@ def test_time_since_the_primary_failed_is_no_lag(facts: dict[str, Any], promoted
 def test_proven_loss_of_nothing_satisfies_every_durability() -> None:
     servers = (primary(semi_sync=SEMI_SYNC), replica("a", 110, semi_sync=ACKER), replica("b", 100, semi_sync=ACKER))
     for durability in LossRule:
-        made = planned(*servers, policy=PlanningPolicy(loss_rule=durability))
+        made = planned(*servers, policy=Policy(loss_rule=durability))
         assert (made.successor, made.loss.state) == (key("a"), LossState.PROVEN_NONE)
 
 
 def test_hosts_are_ignored_by_address_or_by_pattern() -> None:
-    policy = PlanningPolicy(promotion_ignore_hosts=("10.0.0.1", "backup"))
+    policy = Policy(promotion_ignore_hosts=("10.0.0.1", "backup"))
     assert policy.ignores(replica("10.0.0.1").key) == "10.0.0.1"
     assert policy.ignores(replica("10.0.0.11").key) == "", "an address is no pattern"
     assert policy.ignores(replica("db-backup-7").key) == "backup"
@@ -88,7 +87,7 @@ def test_higher_version_may_feed_when_policy_allows_it() -> None:
     older = replica("b", 90, version="8.0.40", promotion_rule=PromotionRule.MUST_NOT)
     servers = (primary(), replica("a", 100, version="8.4.3"), older)
     assert planned(*servers).lost_replicas == (key("b"),)
-    assert planned(*servers, policy=PlanningPolicy(lower_replica_version_allowed=True)).lost_replicas == ()
+    assert planned(*servers, policy=Policy(lower_replica_version_allowed=True)).lost_replicas == ()
 
 
 @pytest.mark.parametrize(
@@ -102,5 +101,5 @@ def test_higher_version_may_feed_when_policy_allows_it() -> None:
     ],
 )
 def test_bound_of_a_loss_is_a_number_of_transactions(loss: Loss, refused: bool) -> None:
-    forbidden = loss_veto(loss, PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
+    forbidden = loss_veto(loss, Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
     assert (forbidden is not None) is refused

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from services.recovery.__main__ import Inputs
-from services.recovery.core.hooks import PostEvent
+from services.recovery.core.model.hooks import PostEvent
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.configuration import read_settings
 from services.shared.runtime.reloading import Reloading

@@ -75,7 +75,7 @@ class TransferPolicy:
         self._fit_since: dict[int, int] = {}
         self._pause_until = 0
 
-    def decide(self, status: CoreStatus, now: int, *, election_min: int, busy: bool) -> TransferDecision | None:
+    def due_transfer(self, status: CoreStatus, now: int, *, election_min: int, busy: bool) -> TransferDecision | None:
         """Return the transfer to start now, None = none.
 
         Args:

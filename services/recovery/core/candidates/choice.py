@@ -20,10 +20,18 @@ from services.recovery.core.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import backlog, missing, read_from, received_position, union, union_all, without
-from services.recovery.core.replicate_from import binlog_format_rank, configured_delay, has_filters
+from services.recovery.core.servers.positions import (
+    backlog,
+    missing,
+    read_from,
+    received_position,
+    union,
+    union_all,
+    without,
+)
+from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay, has_filters
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -65,14 +73,14 @@ class Choice:
         refusals: Those that may not be promoted.
     """
 
-    cluster: ReplicaSet
+    replica_set: ReplicaSet
     best: Outcome | None
     ordered: Sequence[Instance]
     refusals: Mapping[InstanceKey, Veto]
 
 
 def choose(
-    cluster: ReplicaSet, excluded: Mapping[InstanceKey, str] = MappingProxyType({}), *, is_requested: bool = False
+    replica_set: ReplicaSet, excluded: Mapping[InstanceKey, str] = MappingProxyType({}), *, is_requested: bool = False
 ) -> Choice:
     """Return the choice among the replicas of a primary.
 
@@ -81,78 +89,93 @@ def choose(
         is_requested: An operator has requested the promotion. If nothing else is left, a replica with several sources
             is then promoted, which ends its replication from the others.
     """
-    refusals = {replica.key: why for replica in cluster.replicas if (why := _refusal(cluster, replica, excluded))}
-    candidates = [replica for replica in cluster.replicas if replica.key not in refusals]
-    candidates += (replica for replica in cluster.indirect if _is_candidate(cluster, replica, refusals, excluded))
+    refusals = {
+        replica.key: why for replica in replica_set.replicas if (why := _refusal(replica_set, replica, excluded))
+    }
+    candidates = [replica for replica in replica_set.replicas if replica.key not in refusals]
+    candidates += (
+        replica for replica in replica_set.indirect if _is_candidate(replica_set, replica, refusals, excluded)
+    )
     if is_requested and not candidates:
         overridden = {key for key, (refusal, _) in refusals.items() if refusal is Refusal.MULTI_SOURCE}
         candidates = [
             replica
-            for replica in cluster.replicas
-            if replica.key in overridden and replica.key not in excluded and not cluster.policy.banned(replica)
+            for replica in replica_set.replicas
+            if replica.key in overridden and replica.key not in excluded and not replica_set.cluster.banned(replica)
         ]
-    servers = {replica.key: replica for replica in (*cluster.replicas, *candidates)}
-    bounds = {key: _least_cost(cluster, replica) for key, replica in servers.items()}
+    servers = {replica.key: replica for replica in (*replica_set.replicas, *candidates)}
+    bounds = {key: _least_cost(replica_set, replica) for key, replica in servers.items()}
 
     # An outcome takes a comparison with every other replica. Most often, the first one is as good as it can be.
     best: tuple[_Cost, Outcome] | None = None
     for candidate in sorted(candidates, key=lambda replica: bounds[replica.key]):
         if best is not None and best[0] <= bounds[candidate.key]:
             break
-        result = outcome(cluster, candidate)
-        cost = _cost(cluster, result, bounds[candidate.key])
+        result = outcome(replica_set, candidate)
+        cost = _cost(replica_set, result, bounds[candidate.key])
         if best is None or cost < best[0]:
             best = cost, result
-    ordered = sorted(cluster.replicas, key=lambda replica: bounds[replica.key])
-    return Choice(cluster, best and best[1], ordered, refusals)
+    ordered = sorted(replica_set.replicas, key=lambda replica: bounds[replica.key])
+    return Choice(replica_set, best and best[1], ordered, refusals)
 
 
-def choose_source(source: Instance, replicas: Sequence[Instance], policy: PlanningPolicy) -> Choice:
+def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Cluster) -> Choice:
     """Return the choice of a replica that stays one, and becomes the source of its siblings with what it has."""
     keys = frozenset(replica.key for replica in replicas)
-    return choose(ReplicaSet(source, replicas, policy, without_donor=keys, promotes=False))
+    return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False))
 
 
-def _refusal(cluster: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]) -> Veto | None:
+def _refusal(replica_set: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]) -> Veto | None:
     """Return why a replica may not be promoted; None if it may."""
-    source = read_from(replica, cluster.failed.key)
+    source = read_from(replica, replica_set.failed.key)
     if replica.key in excluded and replica.reading.last_check_valid:
         return Refusal.MUST_NOT, excluded[replica.key]
-    if replica.key in cluster.stuck:
-        return Refusal.APPLIER_FAILED, cluster.stuck[replica.key]
-    if broken := why_broken(replica, source, cluster.flavor if cluster.by_gtid else None):
+    if replica.key in replica_set.stuck:
+        return Refusal.APPLIER_FAILED, replica_set.stuck[replica.key]
+    if broken := why_broken(replica, source, replica_set.flavor if replica_set.by_gtid else None):
         return broken
-    if replica.key in cluster.holdings and cluster.behind(replica) is None:
+    if replica.key in replica_set.holdings and replica_set.behind(replica) is None:
         return Refusal.POSITION_UNKNOWN, "its position could not be read"
-    if banned := why_banned(replica, cluster.policy):
+    if banned := why_banned(replica, replica_set.cluster):
         return banned
-    return veto(replica, cluster.failed, source, cluster.policy) if cluster.promotes else why_no_source(replica)
+    return (
+        veto(replica, replica_set.failed, source, replica_set.policy)
+        if replica_set.promotes
+        else why_no_source(replica)
+    )
 
 
 def _is_candidate(
-    cluster: ReplicaSet, indirect: Instance, refusals: Mapping[InstanceKey, Veto], excluded: Mapping[InstanceKey, str]
+    replica_set: ReplicaSet,
+    indirect: Instance,
+    refusals: Mapping[InstanceKey, Veto],
+    excluded: Mapping[InstanceKey, str],
 ) -> bool:
     """Return whether the replica of a direct replica may be promoted, after it has got everything from that one."""
-    if not cluster.by_gtid or indirect.key in cluster.without_donor or _refusal(cluster, indirect, excluded):
+    if (
+        not replica_set.by_gtid
+        or indirect.key in replica_set.without_donor
+        or _refusal(replica_set, indirect, excluded)
+    ):
         return False
-    source = next(replica for replica in cluster.replicas if replica.key in indirect.sources)
+    source = next(replica for replica in replica_set.replicas if replica.key in indirect.sources)
     is_usable = source.key not in refusals or refusals[source.key][0].is_veto
     return is_usable and not (why_no_source(source) or has_filters(source) or configured_delay(source))
 
 
-def _least_cost(cluster: ReplicaSet, replica: Instance) -> _Cost:
+def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     """Return the cost of a replica if it lost nothing, and every replica that can change its source followed it."""
-    failed, rule, delay = cluster.failed, replica.promotion_rule, configured_delay(replica)
-    holding, is_slow = cluster.holdings.get(replica.key), cluster.is_slow(replica)
-    is_delayed = delay > (cluster.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
-    if is_delayed or replica.key in cluster.policy.drained:
+    failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
+    holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
+    is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
+    if is_delayed or replica.key in replica_set.cluster.drained:
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
-    behind = cluster.behind(replica) if holding is not None else 0
+    behind = replica_set.behind(replica) if holding is not None else 0
     return _Cost(
-        is_partial=bool(has_filters(replica)) and cluster.has_unfiltered,
-        is_delayed=is_delayed and not cluster.is_worth_waiting_for(replica),
+        is_partial=bool(has_filters(replica)) and replica_set.has_unfiltered,
+        is_delayed=is_delayed and not replica_set.is_worth_waiting_for(replica),
         behind=0,
         commits_wait=False,
         is_alone=False,
@@ -175,9 +198,9 @@ def _least_cost(cluster: ReplicaSet, replica: Instance) -> _Cost:
     )
 
 
-def _cost(cluster: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
-    lost_count = len(result.lost) - len(cluster.immovable)
-    has_own_replicas = any(result.candidate.key in replica.sources for replica in cluster.indirect)
+def _cost(replica_set: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
+    lost_count = len(result.lost) - len(replica_set.immovable)
+    has_own_replicas = any(result.candidate.key in replica.sources for replica in replica_set.indirect)
     return least._replace(
         behind=result.behind,
         commits_wait=bool(result.why_commits_wait),
@@ -201,13 +224,13 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
     Args:
         why_chosen: The reason, if it is not that this outcome is the best.
     """
-    cluster = choice.cluster
+    replica_set = choice.replica_set
     # Here the last readings of unreachable replicas count too.
-    absent = (holding.replicated for key, holding in cluster.holdings.items() if key not in cluster.histories)
-    beyond = missing(union_all(cluster.flavor, filter(None, absent)), cluster.available)
+    absent = (holding.replicated for key, holding in replica_set.holdings.items() if key not in replica_set.histories)
+    beyond = missing(union_all(replica_set.flavor, filter(None, absent)), replica_set.available)
     lacking = {
-        key: union(lacks, without(beyond, cluster.holdings[key].everything)) if beyond else lacks
-        for key, lacks in cluster.lacking.items()
+        key: union(lacks, without(beyond, replica_set.holdings[key].everything)) if beyond else lacks
+        for key, lacks in replica_set.lacking.items()
     }
     entries = []
     if chosen is not None:
@@ -216,7 +239,7 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
             donor = chosen.donor.key
             how = f"from {donor}" if donor in chosen.sources else f"with what {donor} has executed"
             reason += f"; catches up {how}"
-        entries.append(_entry(cluster, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
+        entries.append(_entry(replica_set, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
     for replica in choice.ordered:
         if chosen is None or replica.key != chosen.candidate.key:
             entries.append(_other_entry(choice, chosen, replica, lacking))
@@ -224,16 +247,16 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
 
 
 def _why_best(choice: Choice, chosen: Outcome, lacking: _Lacking) -> str:
-    cluster, candidate = choice.cluster, chosen.candidate
+    replica_set, candidate = choice.replica_set, chosen.candidate
     why = "it is preferred" if candidate.promotion_rule in PREFERRED else "first in order"
     waits = f"; commits wait afterwards: {chosen.why_commits_wait}" if chosen.why_commits_wait else ""
-    return f"{_describe(cluster, candidate, lacking)}; {why}{waits}"
+    return f"{_describe(replica_set, candidate, lacking)}; {why}{waits}"
 
 
 def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, lacking: _Lacking) -> PromotionCandidate:
     refusal, reason = choice.refusals.get(replica.key, (None, ""))
     verdict = CandidateVerdict.ELIGIBLE if refusal is None else CandidateVerdict.REFUSED
-    reason = reason or _describe(choice.cluster, replica, lacking)
+    reason = reason or _describe(choice.replica_set, replica, lacking)
     source = None
     if chosen is not None:
         if chosen.donor is not None and chosen.donor.key == replica.key:
@@ -244,22 +267,22 @@ def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, lack
             reason += f"; lost: {chosen.lost[replica.key]}"
         if chosen.sources.get(replica.key) != chosen.candidate.key:
             source = chosen.sources.get(replica.key)
-    return _entry(choice.cluster, replica, lacking, verdict, reason, refusal, source)
+    return _entry(choice.replica_set, replica, lacking, verdict, reason, refusal, source)
 
 
-def _describe(cluster: ReplicaSet, replica: Instance, lacking: _Lacking) -> str:
-    holding = cluster.holdings.get(replica.key)
+def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> str:
+    holding = replica_set.holdings.get(replica.key)
     if holding is None:
         return f"replicates from {replica.sources[0]}"
-    if not cluster.by_gtid:
-        where = received_position(replica, cluster.failed.key)
+    if not replica_set.by_gtid:
+        where = received_position(replica, replica_set.failed.key)
         facts = [f"received up to {where.file}:{where.position}" if where is not None else "its position is not known"]
     else:
         lacks = lacking.get(replica.key)
         facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
     if holding.errant:
-        facts.append(f"has errant transactions that {cluster.failed.key} never had: {holding.errant}")
-    if has_filters(replica) and cluster.has_unfiltered:
+        facts.append(f"has errant transactions that {replica_set.failed.key} never had: {holding.errant}")
+    if has_filters(replica) and replica_set.has_unfiltered:
         facts.append("its replication filters exclude some changes")
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
@@ -267,7 +290,7 @@ def _describe(cluster: ReplicaSet, replica: Instance, lacking: _Lacking) -> str:
 
 
 def _entry(
-    cluster: ReplicaSet,
+    replica_set: ReplicaSet,
     replica: Instance,
     lacking: _Lacking,
     verdict: CandidateVerdict,
@@ -275,7 +298,7 @@ def _entry(
     refusal: Refusal | None = None,
     source: InstanceKey | None = None,
 ) -> PromotionCandidate:
-    holding = cluster.holdings.get(replica.key)
+    holding = replica_set.holdings.get(replica.key)
     has = holding.everything if holding is not None else None
     sets = ("", "") if has is None else (str(has), str(lacking[replica.key]))
     return PromotionCandidate(replica.key, verdict, 0, refusal, reason, *sets, source)

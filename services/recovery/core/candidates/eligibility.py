@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import silence
 from services.recovery.core.model.plan import Loss, LossState, Refusal
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import applied_all, channel_from, lag_at_failure
-from services.recovery.core.situation import silence
-from services.shared.registry.policy import LossRule
+from services.recovery.core.servers.positions import applied_all, channel_from, lag_at_failure
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -60,12 +60,12 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     return (Refusal.MULTI_SOURCE, "it also replicates from another source") if len(replica.channels) > 1 else None
 
 
-def why_banned(replica: Instance, policy: PlanningPolicy) -> Veto | None:
+def why_banned(replica: Instance, cluster: Cluster) -> Veto | None:
     """Return why a replica is never promoted; None if it may be."""
-    reason = policy.banned(replica)
+    reason = cluster.banned(replica)
     if not reason:
         return None
-    if policy.standby_of(replica.key):
+    if cluster.standby_of(replica.key):
         return Refusal.STANDBY, reason
     by_rule = replica.promotion_rule is PromotionRule.MUST_NOT
     return Refusal.MUST_NOT if by_rule else Refusal.IGNORED_HOST, reason
@@ -80,7 +80,7 @@ def why_no_source(replica: Instance) -> Veto | None:
     return None
 
 
-def veto(replica: Instance, failed: Instance, source: InstanceKey, policy: PlanningPolicy) -> Veto | None:
+def veto(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> Veto | None:
     """Return the setting that forbids a promotion because of location, lag or backlog; None if there is none."""
     return (
         location_veto(replica, failed, policy)
@@ -89,7 +89,7 @@ def veto(replica: Instance, failed: Instance, source: InstanceKey, policy: Plann
     )
 
 
-def location_veto(replica: Instance, failed: Instance, policy: PlanningPolicy) -> Veto | None:
+def location_veto(replica: Instance, failed: Instance, policy: Policy) -> Veto | None:
     """Return the veto for a replica that is not known to be where policy requires: two unknown sites may differ."""
     if policy.prevent_cross_data_center and not is_same_site(replica.data_center, failed.data_center):
         where = f"it is in data centre {replica.data_center or '(unknown)'}"
@@ -106,7 +106,7 @@ def is_same_site(one: str, other: str) -> bool:
     return bool(one) and one == other
 
 
-def _lag_veto(replica: Instance, failed: Instance, source: InstanceKey, policy: PlanningPolicy) -> Veto | None:
+def _lag_veto(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> Veto | None:
     """Return the veto for a lag at or above the limit; an unknown lag is accepted only without unapplied changes."""
     limit = policy.fail_promotion_on_lag
     if limit is None:
@@ -120,14 +120,14 @@ def _lag_veto(replica: Instance, failed: Instance, source: InstanceKey, policy: 
     return None
 
 
-def _applier_veto(replica: Instance, source: InstanceKey, policy: PlanningPolicy) -> Veto | None:
+def _applier_veto(replica: Instance, source: InstanceKey, policy: Policy) -> Veto | None:
     if not policy.fail_promotion_if_applier_behind or applied_all(replica, source):
         return None
     reason = "it has not applied its relay log, and fail_promotion_if_applier_behind is set"
     return Refusal.APPLIER_BEHIND, reason
 
 
-def loss_veto(loss: Loss, policy: PlanningPolicy) -> Veto | None:
+def loss_veto(loss: Loss, policy: Policy) -> Veto | None:
     """Return the veto for a loss that is larger, or less certain, than the durability setting allows."""
     lost, limit = loss.transaction_count, policy.max_lost_transactions
     match policy.loss_rule:

@@ -22,8 +22,9 @@ from services.recovery.core.candidates.eligibility import (
     why_no_gtid,
     why_no_source,
 )
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.positions import (
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.servers.positions import (
     Held,
     applied_all,
     common,
@@ -42,11 +43,15 @@ from services.recovery.core.positions import (
     union_all,
     without,
 )
-from services.recovery.core.replicate_from import configured_delay, filters_of, has_filters, why_not_replicate_from
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.replicate_from import (
+    configured_delay,
+    filters_of,
+    has_filters,
+    why_not_replicate_from,
+)
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
-from services.shared.registry.policy import Durability, LossRule
+from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -68,7 +73,7 @@ class ReplicaSet:
 
     failed: Instance
     replicas: Sequence[Instance]
-    policy: PlanningPolicy = DEFAULT_POLICY
+    cluster: Cluster
     indirect: Sequence[Instance] = ()
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
     without_donor: frozenset[InstanceKey] = frozenset()
@@ -81,7 +86,11 @@ class ReplicaSet:
         direct = {situation.failed, *(replica.key for replica in replicas)}
         below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
         indirect = [server for server in below if server.key not in direct]
-        return cls(situation.primary, replicas, situation.policy, indirect, situation.stuck, situation.passed_over)
+        return cls(situation.primary, replicas, situation.cluster, indirect, situation.stuck, situation.passed_over)
+
+    @property
+    def policy(self) -> Policy:
+        return self.cluster.policy
 
     @cached_property
     def flavor(self) -> Flavor:
@@ -180,7 +189,7 @@ class ReplicaSet:
         """
         policy = self.policy
         if policy.is_strict:
-            return may_acknowledge(replica) or replica.key in policy.acknowledgers
+            return may_acknowledge(replica) or replica.key in self.cluster.acknowledgers
         return policy.loss_rule is not LossRule.AVAILABILITY_FIRST
 
 
@@ -208,106 +217,111 @@ class Outcome:
     is_slow: bool
 
 
-def outcome(cluster: ReplicaSet, candidate: Instance) -> Outcome:
+def outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
     """Return what the promotion of a direct or indirect replica would lead to, whether policy allows it or not."""
-    donor, has = _fetch(cluster, candidate)
+    donor, has = _fetch(replica_set, candidate)
     sources, lost = {}, {}
-    for replica in cluster.replicas:
+    for replica in replica_set.replicas:
         if replica.key == candidate.key:
             continue
-        if why := _why_lost(cluster, replica, candidate, has):
+        if why := _why_lost(replica_set, replica, candidate, has):
             lost[replica.key] = why
         else:
             sources[replica.key] = candidate.key
     if donor is not None and donor.key in sources:
-        for replica in cluster.replicas:
-            if replica.key in lost and not _why_lost(cluster, replica, donor, has, stays_replica=True):
+        for replica in replica_set.replicas:
+            if replica.key in lost and not _why_lost(replica_set, replica, donor, has, stays_replica=True):
                 sources[replica.key] = donor.key
                 del lost[replica.key]
 
-    if has is not None and cluster.by_gtid and cluster.available:
-        behind = missing(cluster.available, has).count()
+    if has is not None and replica_set.by_gtid and replica_set.available:
+        behind = missing(replica_set.available, has).count()
     else:
-        behind = (cluster.behind(donor or candidate) or 0) if not cluster.is_switchover else 0
-    is_slow = cluster.is_slow(candidate) or (donor is not None and donor.key in sources and cluster.is_slow(donor))
-    why_commits_wait = _why_commits_wait(cluster, candidate, sources)
+        behind = (replica_set.behind(donor or candidate) or 0) if not replica_set.is_switchover else 0
+    is_slow = replica_set.is_slow(candidate) or (
+        donor is not None and donor.key in sources and replica_set.is_slow(donor)
+    )
+    why_commits_wait = _why_commits_wait(replica_set, candidate, sources)
     return Outcome(candidate, donor, has, behind, sources, lost, why_commits_wait, is_slow)
 
 
 # Transactions that the candidate gets.
 
 
-def _fetch(cluster: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
+def _fetch(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
     """Return the donor that gives a candidate the most, and the transactions that the candidate then has."""
-    if candidate.key not in cluster.holdings:  # An indirect replica continues to read from its source.
-        source = next(replica for replica in cluster.replicas if replica.key in candidate.sources)
+    if candidate.key not in replica_set.holdings:  # An indirect replica continues to read from its source.
+        source = next(replica for replica in replica_set.replicas if replica.key in candidate.sources)
         own = executed(candidate)
-        return source, _with_donation(cluster, candidate, own, source) if own is not None else None
-    own = cluster.holdings[candidate.key].everything
-    if own is None or not cluster.by_gtid or not cluster.lacking[candidate.key]:
+        return source, _with_donation(replica_set, candidate, own, source) if own is not None else None
+    own = replica_set.holdings[candidate.key].everything
+    if own is None or not replica_set.by_gtid or not replica_set.lacking[candidate.key]:
         return None, own
-    if cluster.is_switchover:
-        return None, union(own, cluster.available)
-    if candidate.key in cluster.without_donor:
+    if replica_set.is_switchover:
+        return None, union(own, replica_set.available)
+    if candidate.key in replica_set.without_donor:
         return None, own
 
     def promise(donor: Instance) -> tuple[object, ...]:
-        gain = missing(cluster.histories[donor.key], own).count()
-        return -gain, bool(cluster.holdings[donor.key].errant), cluster.is_slow(donor), donor.key
+        gain = missing(replica_set.histories[donor.key], own).count()
+        return -gain, bool(replica_set.holdings[donor.key].errant), replica_set.is_slow(donor), donor.key
 
     best: tuple[Instance | None, GtidSet] = None, own
-    ahead = (replica for replica in cluster.reachable if missing(cluster.histories.get(replica.key, own), own))
+    ahead = (replica for replica in replica_set.reachable if missing(replica_set.histories.get(replica.key, own), own))
     for donor in sorted(ahead, key=promise):
-        lacking = missing(cluster.available, best[1]).count()
+        lacking = missing(replica_set.available, best[1]).count()
         if not lacking:
             break
-        if not why_no_donor(donor, candidate, cluster.failed, cluster.policy):
-            has = _with_donation(cluster, candidate, own, donor)
-            if missing(cluster.available, has).count() < lacking:
+        if not why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
+            has = _with_donation(replica_set, candidate, own, donor)
+            if missing(replica_set.available, has).count() < lacking:
                 best = donor, has
     return best
 
 
-def _with_donation(cluster: ReplicaSet, candidate: Instance, own: GtidSet, donor: Instance) -> GtidSet:
+def _with_donation(replica_set: ReplicaSet, candidate: Instance, own: GtidSet, donor: Instance) -> GtidSet:
     """Return the transactions of a candidate after it has fetched from a donor.
 
     The relay log of the donor counts only if that applies it, and then stays in the cluster as a replica.
     """
-    everything = cluster.holdings[donor.key].everything or own
+    everything = replica_set.holdings[donor.key].everything or own
     has = union(own, everything)
-    if _drains(cluster, donor) and not _why_lost(cluster, donor, candidate, has):
+    if _drains(replica_set, donor) and not _why_lost(replica_set, donor, candidate, has):
         return has
-    return union(own, without(everything, unapplied(donor, cluster.failed.key)))
+    return union(own, without(everything, unapplied(donor, replica_set.failed.key)))
 
 
-def hands_over(cluster: ReplicaSet, replica: Instance, result: Outcome) -> bool:
+def hands_over(replica_set: ReplicaSet, replica: Instance, result: Outcome) -> bool:
     """Return whether a candidate would also get a further transaction that only one replica has received."""
     candidate = result.candidate
     if replica.key == candidate.key:
         return True
-    follows = result.sources.get(replica.key) == candidate.key and candidate.key in cluster.holdings
-    is_donor = follows and not why_no_donor(replica, candidate, cluster.failed, cluster.policy)
-    return is_donor and _drains(cluster, replica)
+    follows = result.sources.get(replica.key) == candidate.key and candidate.key in replica_set.holdings
+    is_donor = follows and not why_no_donor(replica, candidate, replica_set.failed, replica_set.cluster)
+    return is_donor and _drains(replica_set, replica)
 
 
-def _drains(cluster: ReplicaSet, donor: Instance) -> bool:
+def _drains(replica_set: ReplicaSet, donor: Instance) -> bool:
     """Return whether a failover waits until a donor has applied its relay log."""
-    if _why_not_applied(cluster, donor):
+    if _why_not_applied(replica_set, donor):
         return False
-    if not cluster.is_slow(donor) or cluster.is_worth_waiting_for(donor):
+    if not replica_set.is_slow(donor) or replica_set.is_worth_waiting_for(donor):
         return True
     # Its own promotion would take as long. A replica for reports or backups must not cause that wait.
-    return not cluster.policy.banned(donor) and veto(donor, cluster.failed, cluster.failed.key, cluster.policy) is None
+    return (
+        not replica_set.cluster.banned(donor)
+        and veto(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
+    )
 
 
-def _why_not_applied(cluster: ReplicaSet, replica: Instance) -> str:
+def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     """Return why a server that stays a replica does not apply its relay log now; empty if it does."""
     if configured_delay(replica):
         return "it is a delayed replica"
-    return cluster.stuck.get(replica.key) or why_applier_failed(replica, cluster.failed.key)
+    return replica_set.stuck.get(replica.key) or why_applier_failed(replica, replica_set.failed.key)
 
 
-def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, policy: PlanningPolicy) -> str:
+def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluster: Cluster) -> str:
     """Return why a candidate cannot fetch the primary's transactions from the binary log of a replica; else empty.
 
     The applier of the donor, its promotion rule and its site do not matter. Nor does a higher version: the transactions
@@ -316,16 +330,16 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, policy
     channels = (*donor.channels, *candidate.channels)
     if len(channels) != 2 or not all(channel.gtid_positioning for channel in channels):
         return "both need exactly one channel, with GTID auto-positioning"
-    if donor.key in policy.hands_off:
-        return policy.hands_off[donor.key]
+    if donor.key in cluster.hands_off:
+        return cluster.hands_off[donor.key]
     if has_filters(donor) and filters_of(donor) != filters_of(candidate):
         return "its replication filters exclude some changes"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
-    if policy.banned(donor) and (donor.errant_gtid_set or has_own_transactions(donor, primary)):
+    if cluster.banned(donor) and (donor.errant_gtid_set or has_own_transactions(donor, primary)):
         return "its errant transactions would spread"
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), received(candidate, candidate.channels[0].source)):
         return f"it has purged {gone}"
-    return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), policy)
+    return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), cluster.policy)
 
 
 def _undelayed(replica: Instance) -> Instance:
@@ -338,26 +352,28 @@ def _undelayed(replica: Instance) -> Instance:
 
 
 def _why_lost(
-    cluster: ReplicaSet, replica: Instance, source: Instance, has: GtidSet | None, *, stays_replica: bool = False
+    replica_set: ReplicaSet, replica: Instance, source: Instance, has: GtidSet | None, *, stays_replica: bool = False
 ) -> str:
     """Return why a replica cannot replicate from a server with these transactions; empty if it can."""
-    failed, is_promoted = cluster.failed.key, cluster.promotes and not stays_replica
-    if replica.key in cluster.immovable:
-        return cluster.immovable[replica.key]
+    failed, is_promoted = replica_set.failed.key, replica_set.promotes and not stays_replica
+    if replica.key in replica_set.immovable:
+        return replica_set.immovable[replica.key]
     source = _undelayed(source) if is_promoted else source
-    objection = why_not_replicate_from(replica, source, cluster.policy, promoted=is_promoted and cluster.by_gtid)
+    objection = why_not_replicate_from(
+        replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid
+    )
     if replica.version_numbers and not source.version_numbers:
         objection = objection or "the version there is not known"
     if objection:
         return f"cannot replicate from {source.key}: {objection}"
-    if not cluster.by_gtid:
-        return "" if cluster.is_switchover else _why_elsewhere(replica, source, failed)
-    if diverged := why_diverged(cluster.holdings[replica.key], Held(has, None), source):
+    if not replica_set.by_gtid:
+        return "" if replica_set.is_switchover else _why_elsewhere(replica, source, failed)
+    if diverged := why_diverged(replica_set.holdings[replica.key], Held(has, None), source):
         return diverged
     if only_relayed := only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
-        lag, limit = lag_of(replica, failed), cluster.policy.reasonable_maintenance_lag
+        lag, limit = lag_of(replica, failed), replica_set.policy.reasonable_maintenance_lag
         is_late = lag is not None and lag > limit
-        if why := _why_not_applied(cluster, replica) or ("it lags too much to apply them first" if is_late else ""):
+        if why := _why_not_applied(replica_set, replica) or ("it lags too much to apply them first" if is_late else ""):
             return f"{source.key} cannot send {only_relayed}, which are only in its relay log, and {why}"
     return ""
 
@@ -406,16 +422,18 @@ def why_diverged(mine: Held, theirs: Held, source: Instance) -> str:
 # Commits afterwards.
 
 
-def _why_commits_wait(cluster: ReplicaSet, candidate: Instance, sources: Mapping[InstanceKey, InstanceKey]) -> str:
-    policy = cluster.policy
+def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Mapping[InstanceKey, InstanceKey]) -> str:
+    cluster = replica_set.cluster
     if candidate.fails_writes:
         return f"the write probe of {candidate.key} fails"
-    if not (policy.is_strict and policy.remembered.strict):  # Otherwise its commits do not wait for ever.
+    if not (cluster.policy.is_strict and cluster.remembered.strict):  # Otherwise its commits do not wait for ever.
         return ""
-    followers = [replica for replica in cluster.replicas if sources.get(replica.key) == candidate.key]
-    followers += (replica for replica in cluster.indirect if candidate.key in replica.sources and replica.replicating)
+    followers = [replica for replica in replica_set.replicas if sources.get(replica.key) == candidate.key]
+    followers += (
+        replica for replica in replica_set.indirect if candidate.key in replica.sources and replica.replicating
+    )
     reasons = {
-        replica.key: policy.hands_off.get(replica.key) or why_no_acknowledger(replica, candidate, followers, policy)
+        replica.key: cluster.hands_off.get(replica.key) or why_no_acknowledger(replica, candidate, followers, cluster)
         for replica in followers
     }
     if not all(reasons.values()):
@@ -424,15 +442,14 @@ def _why_commits_wait(cluster: ReplicaSet, candidate: Instance, sources: Mapping
     return f"no replica of {candidate.key} would acknowledge" + (f" ({details})" if details else "")
 
 
-def why_no_acknowledger(
-    replica: Instance, primary: Instance, siblings: Iterable[Instance], policy: PlanningPolicy
-) -> str:
+def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable[Instance], cluster: Cluster) -> str:
     """Return why a server should not acknowledge commits as a direct replica of a primary; empty if it should.
 
     It acknowledges only if a failover could use a transaction that no other server has: by promoting it, or with it as
     the donor. Only its configuration counts. A passing state such as lag must not stop the commits of the primary;
     the rehearsal reports it instead.
     """
+    policy = cluster.policy
     if policy.durability is Durability.ASYNC:
         return "durability is async"
     if replica.semi_sync.priority == 0:

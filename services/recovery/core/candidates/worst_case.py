@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 from services.recovery.core.candidates.choice import choose
 from services.recovery.core.candidates.eligibility import loss_veto
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, hands_over, why_no_acknowledger
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.positions import channel_from
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.positions import channel_from
 from services.shared.mysql.gtid import difference
 from services.shared.registry.durability import may_acknowledge, never_falls_back
 from services.shared.topology.channel import ThreadState
@@ -47,59 +47,59 @@ class Weakness(NamedTuple):
     text: str
 
 
-def weaknesses(cluster: ReplicaSet) -> list[Weakness]:
+def weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
     """Return the first weakness of each kind and server, for replicas whose positions are `levelled`."""
     first: dict[tuple[Harm, InstanceKey], Weakness] = {}
-    for weakness in _weaknesses(cluster):
+    for weakness in _weaknesses(replica_set):
         first.setdefault((weakness.harm, weakness.server), weakness)
     return list(first.values())
 
 
-def _weaknesses(cluster: ReplicaSet) -> Iterator[Weakness]:
-    primary, policy, usual = cluster.failed, cluster.policy, choose(cluster).best
+def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
+    primary, policy, usual = replica_set.failed, replica_set.policy, choose(replica_set).best
     if usual is None:
         yield Weakness(Harm.REFUSED, primary.key, "a failover would be refused: no replica may be promoted")
         return
-    yield from _of_outcome(cluster, usual, None)
+    yield from _of_outcome(replica_set, usual, None)
 
-    receiving = [replica for replica in cluster.reachable if _receives(replica, primary.key)]
-    for replica in receiving if cluster.by_gtid else ():
-        if hands_over(cluster, replica, usual):
+    receiving = [replica for replica in replica_set.reachable if _receives(replica, primary.key)]
+    for replica in receiving if replica_set.by_gtid else ():
+        if hands_over(replica_set, replica, usual):
             continue
-        result = choose(_with_last_write(cluster, replica)).best
+        result = choose(_with_last_write(replica_set, replica)).best
         if result is not None:
-            yield from _of_outcome(cluster, result, replica)
+            yield from _of_outcome(replica_set, result, replica)
         if result is None or result.behind > usual.behind:
             case = f"if only {replica.key} has the last write"
-            if cluster.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_ONE, policy):
+            if replica_set.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_ONE, policy):
                 text = f"{case}, a failover would be refused: it can be neither promoted nor a donor"
                 yield Weakness(Harm.REFUSED, replica.key, text)
             elif may_acknowledge(replica):
                 yield Weakness(Harm.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it")
 
-    if _has_no_spare_acknowledger(cluster, receiving):
+    if _has_no_spare_acknowledger(replica_set, receiving):
         text = f"no commit on {primary.key} would complete after the failure of one acknowledging replica"
         yield Weakness(Harm.COMMITS_WAIT, primary.key, text)
 
 
-def _has_no_spare_acknowledger(cluster: ReplicaSet, receiving: Sequence[Instance]) -> bool:
+def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:
     """Return whether a primary never stops waiting, by its durability or its own settings, and needs every replica."""
-    primary, policy, waits = cluster.failed, cluster.policy, cluster.failed.semi_sync
-    if policy.is_strict and policy.remembered.strict:
-        count = sum(not why_no_acknowledger(replica, primary, cluster.replicas, policy) for replica in receiving)
+    primary, cluster, waits = replica_set.failed, replica_set.cluster, replica_set.failed.semi_sync
+    if cluster.policy.is_strict and cluster.remembered.strict:
+        count = sum(not why_no_acknowledger(replica, primary, replica_set.replicas, cluster) for replica in receiving)
     else:
         count = (waits.clients or 0) if never_falls_back(waits) else 0
     return 0 < count <= (waits.wait_for_replica_count or 1)
 
 
-def _of_outcome(cluster: ReplicaSet, result: Outcome, ahead: Instance | None) -> Iterator[Weakness]:
+def _of_outcome(replica_set: ReplicaSet, result: Outcome, ahead: Instance | None) -> Iterator[Weakness]:
     """Yield what is wrong with an outcome. A replica that is lost only for being ahead does not count."""
     case = f"if only {ahead.key} has the last write, " if ahead is not None else ""
     failover = f"{case}a failover to {result.candidate.key}"
     if result.why_commits_wait:
         text = f"{failover} would end with commits that wait: {result.why_commits_wait}"
-        yield Weakness(Harm.COMMITS_WAIT, cluster.failed.key, text)
-    for replica in cluster.reachable:
+        yield Weakness(Harm.COMMITS_WAIT, replica_set.failed.key, text)
+    for replica in replica_set.reachable:
         is_excused = replica is ahead or replica.downtime or not replica.replicating
         if replica.key in result.lost and not is_excused:
             text = f"{failover} would leave {replica.key} without a source: {result.lost[replica.key]}"
@@ -111,16 +111,16 @@ def _receives(replica: Instance, primary: InstanceKey) -> bool:
     return channel is not None and channel.io_state is ThreadState.ON
 
 
-def _with_last_write(cluster: ReplicaSet, ahead: Instance) -> ReplicaSet:
+def _with_last_write(replica_set: ReplicaSet, ahead: Instance) -> ReplicaSet:
     """Return the cluster after one replica has received a further transaction, and has not applied it yet."""
-    channel = channel_from(ahead, cluster.failed.key)
+    channel = channel_from(ahead, replica_set.failed.key)
     assert channel is not None
-    received = ",".join(filter(None, (channel.received_gtid_set, _LAST_WRITE[cluster.flavor])))
+    received = ",".join(filter(None, (channel.received_gtid_set, _LAST_WRITE[replica_set.flavor])))
     channels = tuple(
         altered(channel, received_gtid_set=received) if other is channel else other for other in ahead.channels
     )
-    replicas = [altered(ahead, channels=channels) if replica is ahead else replica for replica in cluster.replicas]
-    return replace(cluster, replicas=replicas)
+    replicas = [altered(ahead, channels=channels) if replica is ahead else replica for replica in replica_set.replicas]
+    return replace(replica_set, replicas=replicas)
 
 
 def levelled(situation: Situation) -> Situation:
@@ -145,4 +145,4 @@ def levelled(situation: Situation) -> Situation:
         level = altered(channel, read_position=newest, received_gtid_set=received)
         channels = tuple(level if other is channel else other for other in replica.channels)
         replicas.append(altered(replica, channels=channels))
-    return replace(situation, snapshot=situation.snapshot.with_instances(replicas))
+    return situation.with_readings(replicas)

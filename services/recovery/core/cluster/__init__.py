@@ -1,1 +1,1 @@
-"""When primacy does anything to a cluster: the decision, and the gates that hold it back. Pure."""
+"""The cluster as one value (`cluster.py`), and when primacy does anything to it (`decide.py`). Pure."""

@@ -17,24 +17,25 @@ from services.recovery.core.cluster import remedies
 from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
 from services.recovery.core.cluster.directory import importing_writer, sole_writer
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
-from services.recovery.core.cluster.members import ClusterState, Members, Server
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.members import DecisionInput, Members
+from services.recovery.core.cluster.record import REPLACED, Role
+from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.cluster.standbys import standby_calls
 from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
-from services.recovery.core.durability import awaited_servers
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
-from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.positions import has_own_transactions
 from services.recovery.core.procedures.rebuild import rebuild_order
-from services.recovery.core.replicate_from import why_out_of_order
-from services.recovery.core.situation import instance_of
+from services.recovery.core.safety.durability import awaited_servers
+from services.recovery.core.servers.positions import has_own_transactions
+from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-def decide(state: ClusterState) -> Decision:
+def decide(state: DecisionInput) -> Decision:
     """Return what to record and to do in a cluster now, and what is waited for."""
     members = Members(state)
     if (writer := _new_primary(members)) is not None:
@@ -54,18 +55,20 @@ def _new_primary(members: Members) -> Instance | None:
     state, primary = members.state, members.primary
     if state.open is not None or (primary is not None and primary.leads):
         return None
-    writer = sole_writer(state.snapshot, state.cluster_id)
+    writer = sole_writer(state.cluster.snapshot, state.cluster.cluster_id)
     if writer is None and primary is None:
-        writer = importing_writer(state.snapshot, state.cluster_id)
+        writer = importing_writer(state.cluster.snapshot, state.cluster.cluster_id)
     if writer is None or state.other_record(writer.server_uuid) is not None:
         return None
-    if primary is None or (primary.instance is None and writer.server_uuid == primary.member.server_uuid):
+    if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):
         return writer
     server = members.by_uuid(writer.server_uuid)
     if server is None or server.reading is None or primary.is_outdated:
         return None
     is_watched = (
-        state.policy.mode is not Mode.ACT and server.role not in REPLACED and members.is_deserted(primary, server)
+        state.cluster.policy.mode is not Mode.ACT
+        and server.role not in REPLACED
+        and members.is_deserted(primary, server)
     )
     if is_watched or server.is_in_group_of(primary):
         members.rows.add(Row.HANDS_OFF)
@@ -79,7 +82,7 @@ def _new_primary(members: Members) -> Instance | None:
 # Rows 2, 3, 12 and 15: notes.
 
 
-def _note_members(members: Members, primary: Server) -> None:
+def _note_members(members: Members, primary: Member) -> None:
     assert members.record is not None
     members.admit()
     for server in members.responding():
@@ -90,7 +93,7 @@ def _note_members(members: Members, primary: Server) -> None:
     for server in members.with_role(Role.DEPOSED, Role.FENCED, Role.LEFT, Role.REPLICA):
         if server.reading is None or primary.reading is None or (server.role is Role.REPLICA and server.replicates):
             continue
-        if why_out_of_order(server.reading, primary.reading, members.state.snapshot, members.record.inherited):
+        if why_out_of_order(server.reading, primary.reading, members.cluster.snapshot, members.record.inherited):
             members.note(Row.REJOIN, server, role=Role.DIVERGED)
     for server in members.with_role(Role.CLAIMED):
         if server.is_silent and _outlasts_claim(primary, server):
@@ -103,7 +106,7 @@ def _note_members(members: Members, primary: Server) -> None:
         members.note(Row.RESTARTED, primary, process=primary.process, position=primary.position)
 
 
-def _note_role(members: Members, server: Server, primary: Server) -> None:
+def _note_role(members: Members, server: Member, primary: Member) -> None:
     """Note what the reading of a member other than the primary shows."""
     reading = server.reading
     assert reading is not None
@@ -123,19 +126,19 @@ def _note_role(members: Members, server: Server, primary: Server) -> None:
         case Role.REPLICA | Role.LEFT if not server.has_started_writable:
             process = server.process if reading.read_only else 0
             members.note(Row.REJOIN, server, role=Role.REPLICA if follows else server.role, process=process)
-            if server.role is Role.LEFT and server.member.failures and server.cannot_apply(primary):
+            if server.role is Role.LEFT and server.record.failures and server.cannot_apply(primary):
                 members.note(Row.REJOIN, server, role=Role.DIVERGED)
         case Role.CLAIMED if follows or not (reading.takes_writes or _keeps_claim(server, primary)):
             members.note(Row.CLAIM_ENDED, server, role=Role.LEFT if reading.channels else Role.DEPOSED)
         case Role.FENCED | Role.DIVERGED | Role.COPYING if follows and not reading.takes_writes:
             members.note(Row.REJOIN, server, role=Role.REPLICA, process=server.process)
-        case Role.FENCED if server.member.failures and server.cannot_apply(primary):
+        case Role.FENCED if server.record.failures and server.cannot_apply(primary):
             members.note(Row.REJOIN, server, role=Role.DIVERGED)
-        case Role.DEPOSED if follows and not reading.takes_writes and members.state.policy.mode is not Mode.ACT:
+        case Role.DEPOSED if follows and not reading.takes_writes and members.cluster.policy.mode is not Mode.ACT:
             members.note(Row.HANDS_OFF, server, role=Role.REPLICA, process=server.process)
 
 
-def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
+def _has_replaced(members: Members, promoted: Member, primary: Member) -> bool:
     """Return whether a member was promoted by hand in place of the primary, and not beside it.
 
     Row 9 clears the process of a member that writes beside the primary. That may be a branch from long ago, and a
@@ -154,7 +157,7 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     return is_abandoned or members.has_just_started(primary)
 
 
-def _was_promoted_unseen(members: Members, server: Server, primary: Server) -> bool:
+def _was_promoted_unseen(members: Members, server: Member, primary: Member) -> bool:
     """Return whether a replica has taken writes during an outage, and has restarted before any node could read that."""
     if server.reading is None or primary.instance is None or not _keeps_claim(server, primary):
         return False
@@ -163,7 +166,7 @@ def _was_promoted_unseen(members: Members, server: Server, primary: Server) -> b
     return members.takes_no_writes(primary) and has_own_transactions(server.reading, primary.instance)
 
 
-def _keeps_claim(claimed: Server, primary: Server) -> bool:
+def _keeps_claim(claimed: Member, primary: Member) -> bool:
     """Return whether a claimed member is read-only after a restart, and may have more than the failed primary."""
     if claimed.reading is None or claimed.reading.channels or not (claimed.has_restarted and claimed.is_read_only):
         return False
@@ -173,7 +176,7 @@ def _keeps_claim(claimed: Server, primary: Server) -> bool:
     return primary.has_restarted and (surplus is None or bool(surplus))
 
 
-def _outlasts_claim(primary: Server, claimed: Server) -> bool:
+def _outlasts_claim(primary: Member, claimed: Member) -> bool:
     """Return whether the primary has kept its role although a claimed member has fallen silent."""
     if primary.takes_writes and not primary.has_restarted:
         return True
@@ -194,8 +197,8 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
     yield from _without_replica(members, primary)
     if claimed := members.with_role(Role.CLAIMED):
         yield from _claims(members, primary, claimed)
-    elif primary.stranger is not None:
-        yield _replace(members, Row.FAILED, primary.stranger, "another server has the address of the primary")
+    elif primary.other_server is not None:
+        yield _replace(members, Row.FAILED, primary.other_server, "another server has the address of the primary")
     elif primary.reading is not None and (lost := members.lost_in_restart(primary)):
         yield _replace(members, Row.LOST_DATA, primary.reading, f"it has lost transactions in a restart: {lost}")
     else:
@@ -211,7 +214,7 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
         yield from standby_calls(members, primary)
 
 
-def _fences(members: Members, primary: Server) -> Iterator[Action]:
+def _fences(members: Members, primary: Member) -> Iterator[Action]:
     """Rows 4 to 6: no member but the primary takes writes, unless an operator has promoted it."""
     compared_with = primary.key if primary.reading is not None else None
     for server in members.responding():
@@ -231,7 +234,7 @@ def _fences(members: Members, primary: Server) -> Iterator[Action]:
         yield members.action(row, RecoveryKind.FORMER_PRIMARY, server.key, reason, compared_with)
 
 
-def _two_writers(members: Members, primary: Server) -> Iterator[Wait]:
+def _two_writers(members: Members, primary: Member) -> Iterator[Wait]:
     """Row 9: only an operator can choose between two writers."""
     for server in members.responding() if primary.takes_writes else ():
         is_rival = server.role is Role.CLAIMED and not primary.has_restarted
@@ -239,19 +242,19 @@ def _two_writers(members: Members, primary: Server) -> Iterator[Wait]:
             yield members.wait(Row.TWO_WRITERS, server.key, *remedies.of_two_writers(members, primary, server))
 
 
-def _without_replica(members: Members, primary: Server) -> Iterator[Wait]:
+def _without_replica(members: Members, primary: Member) -> Iterator[Wait]:
     """Rows 10 and 11: only an operator can replace the primary with a member that was not its replica."""
     if members.state.open is not None or members.with_role(Role.CLAIMED) or primary.takes_writes:
         return
     is_lost = members.lost_in_restart(primary) if primary.reading is not None else members.takes_no_writes(primary)
-    if is_lost and (heirs := members.heirs(primary)):
-        yield members.wait(Row.FAILED, primary.key, *remedies.of_missing_replica(primary, heirs))
+    if is_lost and (candidates := members.manual_candidates(primary)):
+        yield members.wait(Row.FAILED, primary.key, *remedies.of_missing_replica(primary, candidates))
 
 
-def _claims(members: Members, primary: Server, claimed: list[Server]) -> Iterator[Action | Wait]:
+def _claims(members: Members, primary: Member, claimed: list[Member]) -> Iterator[Action | Wait]:
     """Rows 7 to 9: a member was promoted, but is not published."""
     successor, *others = claimed
-    restarted = primary.stranger or (primary.reading if primary.has_restarted else None)
+    restarted = primary.other_server or (primary.reading if primary.has_restarted else None)
     if restarted is not None and restarted.takes_writes:
         reason = f"it has started writable after {successor.key} was promoted"
         compared_with = successor.key if successor.reading is not None else None
@@ -279,13 +282,13 @@ def _replace(members: Members, row: Row, server: Instance, reason: str) -> Actio
     return members.action(row, kind, server.key, reason)
 
 
-def _restart(members: Members, primary: Server) -> Iterator[Action | Wait]:
+def _restart(members: Members, primary: Member) -> Iterator[Action | Wait]:
     """Rows 11 and 12: a restart never changes a role, but a silent replica may have what the primary has lost."""
-    holders = members.silent_holders(primary)
-    if holders and primary.takes_writes:
+    replicas = members.unreachable_replicas(primary)
+    if replicas and primary.takes_writes:
         yield members.action(Row.LOST_DATA, RecoveryKind.FORMER_PRIMARY, primary.key, "it has lost transactions")
-    elif holders:
-        yield members.wait(Row.LOST_DATA, primary.key, *remedies.of_silent_holders(primary, holders))
+    elif replicas:
+        yield members.wait(Row.LOST_DATA, primary.key, *remedies.of_unreachable_replicas(primary, replicas))
     elif primary.has_restarted and (primary.is_read_only or primary.is_partly_fenced):
         yield members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
     elif members.has_restored_channel(primary):
@@ -301,7 +304,7 @@ def _findings(members: Members) -> Iterator[Action]:
         yield Action(Row.DEAD_SOURCE if kind is not None and kind.about_replica else row, finding, is_reported=True)
 
 
-def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
+def _returns(members: Members, primary: Member) -> Iterator[Action | Wait]:
     """Rows 4, 16 and 17: members return below a writable primary. A copy takes longest, so it comes last."""
     rebuilds: dict[InstanceKey, Action | Wait] = {}
     for server in members.responding():
@@ -327,10 +330,10 @@ def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
         elif server.role in (Role.DIVERGED, Role.COPYING):
             rebuilds[server.key] = members.wait(Row.REBUILD, server.key, *remedies.of_rebuild(server))
     if not primary.has_restarted:  # Until row 12 has confirmed it, it may lack what a copy would delete.
-        yield from (rebuilds[key] for key in sorted(rebuilds, key=partial(rebuild_order, members.state.snapshot)))
+        yield from (rebuilds[key] for key in sorted(rebuilds, key=partial(rebuild_order, members.cluster.snapshot)))
     for server in members.with_role(*REPLACED):
-        if server.stranger is not None and not server.stranger.sources and members.was_primary(server):
-            yield members.wait(Row.REBUILD, server.key, *remedies.of_stranger(server))
+        if server.other_server is not None and not server.other_server.sources and members.was_primary(server):
+            yield members.wait(Row.REBUILD, server.key, *remedies.of_other_server(server))
 
 
 # The gates and the dry run.
@@ -344,7 +347,7 @@ class _Obstacle:
     plan: Plan | None = None
 
 
-def _blocker(state: ClusterState, action: Action, *, despite: str = "") -> BlockedFinding | None:
+def _blocker(state: DecisionInput, action: Action, *, despite: str = "") -> BlockedFinding | None:
     """Return the first closed gate of a call, apart from the one with this name."""
     gates = [gate for gate in gates_of(action) if gate.name != despite]
     return first_blocker(action.finding, state.gate_context(action.finding), gates)
@@ -392,7 +395,7 @@ def _beside(members: Members, action: Action, decision: Decision) -> None:
     assert running is not None
     is_own = running.failed == action.server and running.kind is action.kind
     is_due = (
-        instance_of(members.state.snapshot, action.server).takes_writes
+        instance_of(members.cluster.snapshot, action.server).takes_writes
         if action.is_fence
         else not is_own and _is_urgent(members, action)
     )

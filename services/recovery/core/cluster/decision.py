@@ -6,8 +6,8 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.model.finding import BlockedFinding, Finding
-from services.recovery.core.model.member import Member
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance
@@ -109,7 +109,7 @@ class Decision:
 
     rows: set[Row] = field(default_factory=set)
     publish: Instance | None = None
-    notes: Sequence[Member] = ()
+    notes: Sequence[MemberRecord] = ()
     removed: Sequence[str] = ()
     procedure: Action | None = None
     fences: list[InstanceKey] = field(default_factory=list)

@@ -10,13 +10,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate, Role
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member, RecordUpdate, Role
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.positions import applied_all
 from services.recovery.core.safety.single_writer import why_never_writable
+from services.recovery.core.servers.positions import applied_all
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.instance import Instance
@@ -55,7 +54,7 @@ class Declaration:
         return Loss(LossState.BOUNDED, ",".join(dict.fromkeys(self.abandoned.values())), proof)
 
 
-def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declaration:
+def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaration:
     """End a pause. Whatever happened during it is the new starting point, so nothing counts as a restart afterwards."""
     # A group decides where writes are accepted, and a declared co-primary may take them too.
     writers = [server for server in servers if server.takes_writes and server.group is None]
@@ -91,7 +90,7 @@ def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declara
     return replace(declaration, effects=(*declaration.effects, "automatic recovery is on again"), update=update)
 
 
-def adoption(record: PublishedPrimary, servers: Sequence[Instance], server: Instance) -> Declaration:
+def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> Declaration:
     """Make a member the primary. Every other server that acts as a primary is deposed.
 
     It may be read-only if it has no source and no other server takes writes: a failover cannot promote such a member.
@@ -100,12 +99,12 @@ def adoption(record: PublishedPrimary, servers: Sequence[Instance], server: Inst
         return Declaration((f"{server.key} is already the primary",))
     declaration = _succession(record, servers, server)
     rivals = [other for other in servers if other.leads and other.server_uuid != server.server_uuid]
-    notes = [_as_primary(server), *(Member(rival.server_uuid, rival.key, Role.DEPOSED) for rival in rivals)]
+    notes = [_as_primary(server), *(MemberRecord(rival.server_uuid, rival.key, Role.DEPOSED) for rival in rivals)]
     fences = (f"{rival.key} is made read-only" for rival in rivals)
     return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))
 
 
-def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor: Instance) -> Declaration:
+def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: Instance) -> Declaration:
     _require_own_data(record, successor)
     if successor.group is not None:
         raise DeclarationRefused(why_never_writable(successor) or f"the group of {successor.key} chooses its primary")
@@ -133,7 +132,7 @@ def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor
     return Declaration(tuple(effects), primary=successor, abandoned=abandoned)
 
 
-def split(record: PublishedPrimary, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:
+def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:
     """Make a member and the servers below it a cluster of their own; the result is for the record of that cluster."""
     if server.server_uuid == record.server_uuid:
         raise DeclarationRefused(f"{server.key} is the primary; name the top of the other branch")
@@ -151,7 +150,7 @@ def split(record: PublishedPrimary, servers: Sequence[Instance], server: Instanc
     for replica in branch[1:]:
         known = record.member(replica.server_uuid)
         role = Role.COPYING if known is not None and known.role is Role.COPYING else Role.REPLICA
-        notes.append(Member(replica.server_uuid, replica.key, role))
+        notes.append(MemberRecord(replica.server_uuid, replica.key, role))
     effects = [f"{server.key} is the primary of the new cluster {alias}" + ("" if server.writable else ", read-only")]
     effects += [f"{replica.key} is its replica" for replica in branch[1:]]
     effects.append(f"{alias} has the policy of the fleet")
@@ -166,7 +165,7 @@ def branch_of(top: Instance, servers: Sequence[Instance]) -> list[Instance]:
     return branch
 
 
-def partnership(record: PublishedPrimary, servers: Sequence[Instance], partner: Instance | None) -> Declaration:
+def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Instance | None) -> Declaration:
     if partner is None:
         return Declaration((f"{record.endpoint} has no co-primary",), RecordUpdate(partner=""))
     if record.subclusters:
@@ -182,7 +181,7 @@ def partnership(record: PublishedPrimary, servers: Sequence[Instance], partner: 
 
 
 def acceptance(
-    record: PublishedPrimary,
+    record: ClusterRecord,
     servers: Sequence[Instance],
     name: str | None,
     password_name: str,
@@ -222,7 +221,7 @@ def acceptance(
     return Declaration(tuple(effects), _with_upstream(record, accepted))
 
 
-def removal(record: PublishedPrimary, primary: Instance | None, name: str | None, *, accept_loss: bool) -> Declaration:
+def removal(record: ClusterRecord, primary: Instance | None, name: str | None, *, accept_loss: bool) -> Declaration:
     """End an upstream. `primary` is a new reading; None: it is not known."""
     upstream = _upstream(record, name)
     channel = channel_of(primary, upstream) if primary is not None else None
@@ -235,7 +234,7 @@ def removal(record: PublishedPrimary, primary: Instance | None, name: str | None
     return Declaration((effect,), _with_upstream(record, replace(upstream, state=UpstreamState.REMOVED)))
 
 
-def _upstream(record: PublishedPrimary, name: str | None) -> Upstream:
+def _upstream(record: ClusterRecord, name: str | None) -> Upstream:
     named = [upstream for upstream in record.upstreams if name in (None, upstream.channel.name)]
     if len(named) == 1:
         return named[0]
@@ -247,14 +246,14 @@ def _upstream(record: PublishedPrimary, name: str | None) -> Upstream:
     raise DeclarationRefused(f"the upstreams of the cluster are {names}: name one with --channel")
 
 
-def _with_upstream(record: PublishedPrimary, changed: Upstream) -> RecordUpdate:
+def _with_upstream(record: ClusterRecord, changed: Upstream) -> RecordUpdate:
     """Return the update for a changed upstream; earlier failures no longer delay its channel."""
     upstreams = (changed if known.channel.name == changed.channel.name else known for known in record.upstreams)
     delayed = (member for member in record.members if member.failed_kind is RecoveryKind.UPSTREAM)
     return RecordUpdate(notes=tuple(member.without_back_off() for member in delayed), upstreams=tuple(upstreams))
 
 
-def forgetting(record: PublishedPrimary, servers: Sequence[Instance], endpoint: InstanceKey) -> Declaration:
+def forgetting(record: ClusterRecord, servers: Sequence[Instance], endpoint: InstanceKey) -> Declaration:
     """End the membership of the server at an endpoint, and of absent members that had this endpoint."""
     server = next((server for server in servers if server.key == endpoint), None)
     uuid = "" if server is None else server.server_uuid
@@ -275,12 +274,12 @@ def forgetting(record: PublishedPrimary, servers: Sequence[Instance], endpoint: 
     return Declaration((f"{endpoint} is no longer a member, and is not monitored",), update)
 
 
-def dissolution(record: PublishedPrimary) -> Declaration:
+def dissolution(record: ClusterRecord) -> Declaration:
     effects = (f"{member.endpoint} is no longer a member" for member in record.members)
     return Declaration(tuple(effects), RecordUpdate(forgotten=tuple(member.server_uuid for member in record.members)))
 
 
-def _require_own_data(record: PublishedPrimary, server: Instance) -> None:
+def _require_own_data(record: ClusterRecord, server: Instance) -> None:
     if not server.reading.last_check_valid:
         raise DeclarationRefused(f"{server.key} does not respond: {server.reading.error}")
     member = record.member(server.server_uuid)
@@ -295,8 +294,8 @@ def _source_among(server: Instance, others: Collection[Instance]) -> InstanceKey
     return next((source for source in active if source in keys), None)
 
 
-def _as_primary(server: Instance) -> Member:
-    return Member(server.server_uuid, server.key, Role.PRIMARY, server.process, position=server.executed_gtid_set)
+def _as_primary(server: Instance) -> MemberRecord:
+    return MemberRecord(server.server_uuid, server.key, Role.PRIMARY, server.process, position=server.executed_gtid_set)
 
 
 def _names(servers: Sequence[Instance]) -> str:

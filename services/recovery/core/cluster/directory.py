@@ -8,11 +8,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.errors import PlanRefused
-from services.recovery.core.model.finding import Finding, PublishedPrimary
+from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.situation import instance_of
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
@@ -55,7 +56,7 @@ def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
     return any(replica.reading.last_check_valid and replica.replicating for replica in replicas)
 
 
-def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: PublishedPrimary | None) -> bool:
+def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> bool:
     """Return whether a failed server is a co-primary, and the other one is the writable primary."""
     primary = snapshot.at(record.endpoint) if record is not None else None
     if primary is None or finding.recovery is not RecoveryKind.DEAD_CO_PRIMARY:
@@ -63,7 +64,7 @@ def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: Publishe
     return finding.instance != primary.key and finding.instance in primary.sources and primary.leads
 
 
-def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: PublishedPrimary | None) -> str:
+def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> str:
     """Return why a server that analysis treats as a primary is not the primary of its cluster; empty if it may be.
 
     Replicas that a failover lost still have the dead former primary as source, so it looks like a dead primary with
@@ -85,7 +86,7 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: Publish
 
 
 def primary_to_replace(
-    name: str, cluster: Cluster, snapshot: TopologySnapshot, listed: PublishedPrimary | None
+    name: str, cluster: Cluster, snapshot: TopologySnapshot, listed: ClusterRecord | None
 ) -> Instance:
     """Return the primary of a cluster: from the directory, else from discovery, else the dead source of its replicas.
 
@@ -126,7 +127,7 @@ _AGAIN: Final = timedelta(minutes=5)
 
 
 def why_unpublished(
-    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary], *, may_publish: bool
+    snapshot: TopologySnapshot, primaries: Mapping[str, ClusterRecord], *, may_publish: bool
 ) -> Mapping[str, int]:
     """Return how many clusters are missing in the directory, by reason.
 

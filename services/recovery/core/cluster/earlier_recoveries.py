@@ -14,11 +14,13 @@ from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import UNTIL_ACKNOWLEDGED
-from services.recovery.core.cluster.registry_gates import Closed, GateContext, moment
+from services.recovery.core.cluster.directory import keeps_primary
+from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED
+from services.recovery.core.cluster.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
 
 
@@ -95,8 +97,10 @@ def brake(finding: Finding, context: GateContext) -> Closed | None:
 
 def promotes(finding: Finding, context: GateContext) -> bool:
     """Return whether a server is promoted because a primary was found dead."""
-    kind = finding.recovery
-    return kind is not None and kind.counts_as_promotion and not context.keeps_primary
+    kind, cluster = finding.recovery, context.cluster
+    return (
+        kind is not None and kind.counts_as_promotion and not keeps_primary(finding, cluster.snapshot, cluster.record)
+    )
 
 
 PAUSE: Final = timedelta(seconds=30)
@@ -134,8 +138,8 @@ def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
 
 
 def back_off(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed after a failed attempt, until the time in the record; see `record.with_back_off`."""
-    member = context.member
+    """Closed after a failed attempt, until the time in the record; see `notes.with_back_off`."""
+    member = context.cluster.record_at(finding.instance) or context.unrecorded
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
     if member is None or until is None or context.now >= until:
         return None

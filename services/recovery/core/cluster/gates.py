@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.directory import why_superseded
 from services.recovery.core.cluster.earlier_recoveries import back_off, brake, flapping, repetition, throttle
 from services.recovery.core.cluster.registry_gates import (
     Check,
@@ -88,11 +89,11 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
     kind = finding.recovery
     # Recoveries that only improve the next analysis also run for findings that need no promotion.
     if kind is RecoveryKind.RECONNECT or (finding.actionable and kind is not None):
-        if not context.superseded:
+        if not (superseded := why_superseded(finding, context.cluster.snapshot, context.cluster.record)):
             return None
         return Closed(
             BlockerKind.NOT_ACTIONABLE,
-            context.superseded,
+            superseded,
             "repair that server; replicas that still replicate from it must be re-pointed",
         )
     is_unconfirmed = finding.kind.startswith("UNREACHABLE_")

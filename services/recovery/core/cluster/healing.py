@@ -10,8 +10,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Role
+from services.recovery.core.cluster.record import ClusterRecord, Role
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
@@ -24,7 +23,7 @@ HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster 
 
 
 def healed_promotions(
-    cluster: PublishedPrimary,
+    cluster: ClusterRecord,
     records: Sequence[JournalRecord],
     healthy_since: datetime | None,
     block_period: timedelta,

@@ -1,204 +1,207 @@
-"""How a procedure changes the record of its cluster. Pure.
-
-Each function returns notes that are written in the same log entry as their cause. A role is therefore stored before the
-statement that needs it is sent, and stays when the journal has long evicted the recovery.
-"""
+"""The record of a cluster, as consensus stores it: its primary, its members with their roles, and its pause."""
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Iterable, Iterator
-from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+import enum
+from dataclasses import dataclass, field, replace
+from datetime import datetime
 from typing import Final
 
-from services.recovery.core.model.change import ChangeKind
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Member, Role
-from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
-from services.recovery.core.procedures.run import Run
-from services.recovery.core.steps.catalogue import command_class
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
-from services.shared.topology.instance import Instance
+from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions
+from services.recovery.core.model.planned_work import PlannedWork
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.channel import Upstream
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
-UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
-"""The next try of a procedure that an operator has cancelled."""
-_PAUSES: Final = {
-    RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
-    RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
-    RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
-    RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
-    RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
-    RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
-}
-"""The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
-_PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
-_ONLY_REQUESTED: Final = (
-    RecoveryKind.SWITCHOVER,
-    RecoveryKind.FORCED_FAILOVER,
-    RecoveryKind.FORCED_TAKEOVER,
-    RecoveryKind.TOPOLOGY_CHANGE,
-)
+
+class Role(enum.Enum):
+    """What a server is in its cluster; described in `cluster.proto`."""
+
+    PRIMARY = "primary"
+    REPLICA = "replica"
+    CLAIMED = "claimed"
+    DEPOSED = "deposed"
+    FENCED = "fenced"
+    DIVERGED = "diverged"
+    COPYING = "copying"
+    LEFT = "left"
 
 
-def unread_identity(endpoint: InstanceKey) -> str:
-    """Return what stands for the UUID of a primary that was replaced without ever being read."""
-    return str(uuid.uuid5(uuid.NAMESPACE_DNS, str(endpoint)))
+REPLACED: Final = (Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING)
+"""Roles in which a server must not take writes, and must not be a source."""
 
 
-def member_at(record: PublishedPrimary | None, snapshot: TopologySnapshot, endpoint: InstanceKey) -> Member | None:
-    """Return the member that responds at an endpoint, else the one that the record has there; the primary first."""
-    if record is None:
-        return None
-    recorded = (member for member in record.members if snapshot.known_as(member.endpoint) == endpoint)
-    at_address = min(recorded, key=lambda member: member.role is not Role.PRIMARY, default=None)
-    if at_address is not None and at_address.role is Role.PRIMARY:
-        return at_address
-    return record.member(snapshot.uuid_of(endpoint)) or at_address
+@dataclass(frozen=True, slots=True)
+class MemberRecord:
+    """A server in the record of a cluster, identified by its UUID.
 
-
-def _member(record: PublishedPrimary | None, server: Instance) -> Member:
-    known = record.member(server.server_uuid) if record is not None else None
-    return known or Member(server.server_uuid, server.key, Role.REPLICA)
-
-
-def notes_of_steps(before: PublishedPrimary | None, run: Run, steps: Iterable[Step]) -> list[Member]:
-    """Return the roles that follow from steps; `before` is the record when this leader began the recovery."""
-    notes = []
-    for step in steps if before is not None else ():
-        member = _member(before, run.server(step.instance)) if step.instance is not None else None
-        if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
-            role = command_class(step).role_after(step, member.role, run.recovery)
-            notes += [replace(member, role=role)] if role is not None else []
-    return notes
-
-
-def notes_of_publication(
-    record: PublishedPrimary | None, cluster: Iterable[Instance], primary: Instance, recovery: Recovery | None = None
-) -> list[Member]:
-    """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
-
-    Args:
-        cluster: The servers of the cluster, as last read.
+    Attributes:
+        process: Start, in Unix seconds, of the mysqld process in which it was last confirmed read-only (the primary:
+            writable); 0 = not confirmed.
+        failures: Number of procedures of `failed_kind` for it that have failed in a row.
+        next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
+        position: A GTID set or position that it is known to have had; of a replaced MariaDB primary, the log state of
+            its successor at that time. Empty = not known.
+        acknowledged: What it can have acknowledged as the primary, by the failover that replaced it; None = not known.
+        errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
+            member becomes the primary or a replica.
+        subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
     """
-    moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
-    doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
-    notes = [
-        Member(primary.server_uuid, primary.key, Role.PRIMARY, primary.process, position=primary.executed_gtid_set)
-    ]
-    for server in cluster:
-        member = _member(record, server)
-        is_new = record is None or record.member(server.server_uuid) is None
-        if server.key == primary.key or not server.server_uuid or (recovery and server.key == recovery.failed):
-            continue
-        if server.key in doubtful:
-            notes.append(replace(member, role=Role.DEPOSED))
-        elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
-            notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
-        elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
-            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
-    replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
-    if replaced is not None and replaced.server_uuid != primary.server_uuid and primary.mariadb_gtid_state is not None:
-        inherited = primary.mariadb_gtid_state.binlog_state
-        notes.append(replace(replaced.without_back_off(), role=Role.DEPOSED, position=inherited))
-    if recovery is not None and (record is None or not record.members):
-        identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
-        notes.append(Member(identity, recovery.failed, Role.DEPOSED))
-    return notes
+
+    server_uuid: str
+    endpoint: InstanceKey
+    role: Role
+    process: int = 0
+    failures: int = 0
+    next_try_time: datetime | None = None
+    position: str = ""
+    failed_kind: RecoveryKind | None = None
+    acknowledged: AcknowledgedTransactions | None = None
+    errant: ExtraTransactions | None = None
+    subcluster: str = ""
+
+    def without_back_off(self) -> MemberRecord:
+        return replace(self, failed_kind=None, failures=0, next_try_time=None)
 
 
-def notes_of_end(before: PublishedPrimary | None, record: PublishedPrimary | None, run: Run) -> list[Member]:
-    """Return the roles that the steps of a recovery have established, and what it has found out about its server.
+class EffectKind(enum.Enum):
+    """What a step does to its server, and readings do not show in time; described in `cluster.proto`."""
 
-    Args:
-        before: As for `notes_of_steps`.
-        record: As this node knows it now, which may be without the notes of the last steps.
+    ACKNOWLEDGES = "acknowledges"
+    REASSIGNED = "reassigned"
+    WAIT_IN_DOUBT = "wait_in_doubt"
+
+
+@dataclass(frozen=True, slots=True)
+class ServerEffect:
+    """The last effect of one kind on a server; `version` is the first one of the cluster's record that had it."""
+
+    endpoint: InstanceKey
+    kind: EffectKind | None
+    version: int
+    write_time: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """An operator has paused a cluster; `end_time` None = until it is resumed. An expired pause stays in the record."""
+
+    owner: str
+    reason: str
+    end_time: datetime | None
+
+    def is_active(self, now: datetime) -> bool:
+        return self.end_time is None or now < self.end_time
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacedPrimary:
+    """A server that used to be the primary of a cluster."""
+
+    endpoint: InstanceKey
+    server_uuid: str
+    epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class Drain:
+    """A switchover asks clients to wait, at most until `end_time` on the clock of the leader that began it."""
+
+    log_index: int
+    end_time: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterRecord:
+    """The record of a cluster: its primary and its members; fields as in `Primary` and `ClusterRecord` of the protos.
+
+    Attributes:
+        log_index: Log index of the entry: larger is newer, across all clusters; 0 = not known.
+        version: Increases with every change of the primary, the members, the pause or the partner.
+        members: Including the primary, by endpoint.
+        partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
+        forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
+        merged_into: The cluster of which this one has become a standby; empty = none.
     """
-    if record is None:
-        return []
-    of_steps = notes_of_steps(before, run, run.recovery.steps) if run.recovery.kind.attaches else []
-    notes = {member.server_uuid: member for member in (*of_steps, *_roles_at_end(record, run)) if member.server_uuid}
-    if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
-        former = notes.get(former.server_uuid, former)
-        if (classified := _with_errant(former, run.recovery)) != former:
-            notes[former.server_uuid] = classified
-    subject = member_at(record, run.snapshot, run.recovery.failed)
-    if subject is not None:
-        subject = notes.get(subject.server_uuid, subject)
-        if (delayed := with_back_off(subject, run.recovery, run.now)) != subject:
-            notes[subject.server_uuid] = delayed
-    return list(notes.values())
+
+    cluster_id: str
+    alias: str
+    endpoint: InstanceKey
+    server_uuid: str
+    epoch: int
+    former: tuple[ReplacedPrimary, ...] = ()
+    log_index: int = 0
+    publish_time: datetime | None = None
+    recovery_id: str = ""
+    version: int = 0
+    members: tuple[MemberRecord, ...] = ()
+    pause: Pause | None = None
+    partner: str = ""
+    forgotten: frozenset[str] = frozenset()
+    drain: Drain | None = None
+    upstreams: tuple[Upstream, ...] = ()
+    planned_work: PlannedWork = field(default_factory=PlannedWork)
+    effects: tuple[ServerEffect, ...] = ()
+    merged_into: str = ""
+
+    def member(self, server_uuid: str) -> MemberRecord | None:
+        return next((member for member in self.members if member.server_uuid == server_uuid), None)
+
+    def member_at(self, snapshot: TopologySnapshot, endpoint: InstanceKey) -> MemberRecord | None:
+        """Return the member that responds at an endpoint, else the one that is recorded there; the primary first."""
+        recorded = (member for member in self.members if snapshot.known_as(member.endpoint) == endpoint)
+        at_address = min(recorded, key=lambda member: member.role is not Role.PRIMARY, default=None)
+        if at_address is not None and at_address.role is Role.PRIMARY:
+            return at_address
+        return self.member(snapshot.uuid_of(endpoint)) or at_address
+
+    @property
+    def is_forgotten(self) -> bool:
+        """Whether an operator has forgotten the whole cluster or made it a standby; it counts as not published."""
+        return bool(self.merged_into) or (self.server_uuid in self.forgotten and not self.members)
+
+    @property
+    def subclusters(self) -> list[str]:
+        """The names of its subclusters, sorted; empty: it has no standby."""
+        return sorted({member.subcluster for member in self.members} - {""})
+
+    @property
+    def active_subcluster(self) -> str:
+        """The subcluster that has the primary. Every other one is a standby."""
+        return next((member.subcluster for member in self.members if member.server_uuid == self.server_uuid), "")
+
+    @property
+    def standbys(self) -> list[str]:
+        return [name for name in self.subclusters if name != self.active_subcluster]
+
+    def is_draining(self, now: datetime) -> bool:
+        return self.drain is not None and now < self.drain.end_time
+
+    def is_paused(self, now: datetime) -> bool:
+        return self.pause is not None and self.pause.is_active(now)
+
+    @property
+    def inherited(self) -> dict[InstanceKey, str]:
+        """For each replaced MariaDB primary, `gtid_binlog_state` of its successor at the promotion."""
+        replaced = (member for member in self.members if member.server_uuid != self.server_uuid and member.position)
+        return {member.endpoint: member.position for member in replaced}
+
+    @property
+    def former_uuids(self) -> set[str]:
+        """The server UUIDs of the other servers that were the primary before."""
+        return {former.server_uuid for former in self.former} - {"", self.server_uuid}
 
 
-def _with_errant(member: Member, recovery: Recovery) -> Member:
-    """Return a server with what a later fence needs to classify its errant transactions, and with that result."""
-    if recovery.counts_as_promotion:
-        acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
-        return replace(member, acknowledged=acknowledged, errant=recovery.extra)
-    return replace(member, errant=recovery.extra or member.errant)
+@dataclass(frozen=True, slots=True)
+class RecordUpdate:
+    """What an operator changes in the record of a cluster; fields as in `UpdateClusterRequest`, None = unchanged."""
 
-
-def _roles_at_end(record: PublishedPrimary, run: Run) -> Iterator[Member]:
-    recovery, server = run.recovery, run.old_primary
-    subject = _member(record, server)
-    if recovery.epoch:
-        yield from _roles_after_promotion(record, run)
-    elif subject.role is Role.PRIMARY:
-        if recovery.state.promoted and run.is_done(StepKind.MAKE_WRITABLE):
-            yield replace(subject, process=server.process, position=server.executed_gtid_set)
-    elif recovery.kind.attaches and recovery.state.promoted:
-        yield replace(subject, role=Role.REPLICA, process=server.process)
-    elif recovery.change is not None:
-        is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
-        if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
-            yield replace(subject, role=Role.REPLICA)
-    elif (
-        run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
-    ):
-        yield replace(subject, role=_role_after_fence(subject.role, run), process=server.process)
-
-
-def _role_after_fence(role: Role, run: Run) -> Role:
-    recovery = run.recovery
-    is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
-    if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
-        return role
-    if recovery.loss.gtid_set or extra_of(run.situation().as_writer(run.old_primary), run.successor) is None:
-        return Role.DIVERGED
-    if recovery.kind.attaches and why_cannot_catch_up(run.old_primary, run.successor):
-        return Role.DIVERGED
-    return Role.FENCED if role is Role.DEPOSED else role
-
-
-def _roles_after_promotion(record: PublishedPrimary, run: Run) -> Iterator[Member]:
-    recovery = run.recovery
-    repointed = {step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance}
-    repointed = {key for key in repointed if run.is_done(StepKind.REPOINT, key)}
-    if recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication:
-        repointed.add(recovery.failed)
-    for server in map(run.server, sorted(repointed - set(recovery.lost_replicas))):
-        member = _member(record, server)
-        if server.key == recovery.failed:
-            yield replace(member, role=Role.REPLICA, process=server.process)
-        elif member.role not in REPLACED:
-            yield replace(member, role=Role.REPLICA)
-
-
-def with_back_off(member: Member, recovery: Recovery, now: datetime) -> Member:
-    """Return the server of a recovery with the time of its next automatic one of that kind.
-
-    The pause doubles with each failure. A fence counts even if it succeeds: it may not last.
-    """
-    kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FORMER_PRIMARY and recovery.started_by == AUTOMATIC
-    if kind in _ONLY_REQUESTED or kind is RecoveryKind.RECONCILE or recovery.cancelled_by.startswith(PREEMPTED_BY):
-        return member
-    if recovery.state.promoted and not is_fence:
-        return member.without_back_off() if member.failed_kind is kind else member
-    failures = member.failures + 1 if member.failed_kind is kind else 1
-    first, longest = _PAUSES.get(kind, _PAUSE_OF_FINDINGS)
-    pause = min(longest, first * 2 ** min(failures - 1, 20))
-    next_try_time = UNTIL_ACKNOWLEDGED if recovery.cancelled_by else now + pause
-    return replace(member, failed_kind=kind, failures=failures, next_try_time=next_try_time)
+    notes: tuple[MemberRecord, ...] = ()
+    forgotten: tuple[str, ...] = ()
+    pause: Pause | None = None
+    resume: bool = False
+    partner: str | None = None
+    upstreams: tuple[Upstream, ...] | None = None
+    planned_work: PlannedWork | None = None
+    merged_cluster_id: str = ""

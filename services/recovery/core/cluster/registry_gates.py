@@ -19,12 +19,13 @@ from typing import Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
-from services.recovery.core.model.member import Member, Pause
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.step import RecoveryState
-from services.shared.registry.items import Registry, Scope, author, end_of
+from services.shared.registry.items import Registry, Scope, author, end_of, moment
 from services.shared.registry.policy import FIELDS, Mode, Policy, option_name, value_text
 from services.shared.topology.snapshot import scope_argument
 
@@ -115,31 +116,27 @@ class GateContext:
     """The input of the gates besides the finding.
 
     Attributes:
-        records: The records of the cluster, and those that name the instance.
+        policy: That of the instance, which may differ from that of its cluster.
+        records: The recoveries of the cluster, and those that name the instance.
         now: The time, by the clock that also timestamps the records.
-        superseded: Why the instance is no longer the primary of its cluster; empty if it may be.
         forbidden: Why consensus refused the last registration, as long as the reason has not changed.
         paused_until: When the pause by the brake ends; None = automatic recoveries are not paused.
         vetoed: Why detection hooks block the recovery; empty if they do not.
-        keeps_primary: The cluster still has its primary, so no server is promoted.
-        member: The server in the record of its cluster, with its back-off; None = it has none.
-        pause: The pause of the cluster; None = it has none, or it has expired.
+        unrecorded: The back-off of the instance, if it is in no record; None = it has none.
     """
 
+    cluster: Cluster
     leadership: ConsensusLeader
     lease_live: bool
     policy: Policy
     records: Sequence[JournalRecord]
     now: datetime
-    superseded: str = ""
     forbidden: RecoveryForbidden | None = None
     registry: Registry = field(default_factory=Registry)
     brake: Brake = field(default_factory=Brake)
     paused_until: datetime | None = None
     vetoed: str = ""
-    keeps_primary: bool = False
-    member: Member | None = None
-    pause: Pause | None = None
+    unrecorded: MemberRecord | None = None
 
     def open_record(self, cluster_id: str) -> JournalRecord | None:
         return next(
@@ -164,10 +161,6 @@ class Closed:
 
 
 Check = Callable[[Finding, GateContext], Closed | None]
-
-
-def moment(time: datetime) -> str:
-    return f"{time:%Y-%m-%d %H:%M:%S} UTC"
 
 
 def remedy_of(scope: Scope | None, registry: Registry) -> str:
@@ -205,8 +198,8 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
 
 
 def pause(finding: Finding, context: GateContext) -> Closed | None:
-    paused = context.pause
-    if paused is None:
+    paused = context.cluster.record.pause if context.cluster.record is not None else None
+    if paused is None or not paused.is_active(context.now):
         return None
     until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
     reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"

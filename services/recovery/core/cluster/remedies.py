@@ -5,20 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from services.recovery.core.cluster.decision import Action, Row
-from services.recovery.core.cluster.members import Members, Server
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.members import Members
+from services.recovery.core.cluster.record import Role
 from services.recovery.core.cluster.registry_gates import Closed
+from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.finding import BlockerKind
-from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.situation import instance_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import durability_command, return_without_gtids
 
 
-def of_two_writers(members: Members, primary: Server, rival: Server) -> tuple[str, str]:
+def of_two_writers(members: Members, primary: Member, rival: Member) -> tuple[str, str]:
     """Compare two writers. The first advice keeps the one with more replicas, then the one with more of its own."""
     of_rival, of_primary = rival.surplus(primary), primary.surplus(rival)
     reason = (
@@ -26,8 +27,8 @@ def of_two_writers(members: Members, primary: Server, rival: Server) -> tuple[st
         f" {rival.key} has {_amount(of_rival)} that {primary.key} lacks, and lacks {_amount(of_primary)}"
     )
 
-    def weight(server: Server, own: GtidSet | None) -> tuple[int, int]:
-        replicas = members.state.snapshot.direct_replicas(server.key)
+    def weight(server: Member, own: GtidSet | None) -> tuple[int, int]:
+        replicas = members.cluster.snapshot.direct_replicas(server.key)
         return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas), _count(own)
 
     adopt = f"`primacy adopt {rival.key} --accept-loss` keeps it, and gives up what only {primary.key} has"
@@ -45,28 +46,28 @@ def _amount(transactions: GtidSet | None) -> str:
     return f"{count} {'transaction' if count == '1' else 'transactions'}"
 
 
-def _most_complete(servers: Sequence[Server]) -> list[Server]:
+def _most_complete(servers: Sequence[Member]) -> list[Member]:
     """Return servers in the order of how much they lack of each other; unknown counts as more than any number."""
 
-    def lacking(server: Server) -> tuple[int, int, bool]:
+    def lacking(server: Member) -> tuple[int, int, bool]:
         surpluses = [other.surplus(server) for other in servers if other is not server]
         return surpluses.count(None), sum(map(_count, surpluses)), bool(server.reading and server.reading.sources)
 
     return sorted(servers, key=lacking)
 
 
-def of_missing_replica(primary: Server, heirs: Sequence[Server]) -> tuple[str, str]:
-    heir = _most_complete(heirs)[0]
-    reset = f"`primacy replication reset {heir.key}`, then " if heir.reading and heir.reading.sources else ""
+def of_missing_replica(primary: Member, candidates: Sequence[Member]) -> tuple[str, str]:
+    best = _most_complete(candidates)[0]
+    reset = f"`primacy replication reset {best.key}`, then " if best.reading and best.reading.sources else ""
     return (
         f"{primary.key} has failed, and no replica with all its data responds",
         f"start it with its data at this address, or one of its replicas; if they are permanently gone: {reset}"
-        f"`primacy adopt {heir.key} --accept-loss` gives up what {heir.key} lacks, and"
-        f" `primacy read-only {heir.key} off` opens it",
+        f"`primacy adopt {best.key} --accept-loss` gives up what {best.key} lacks, and"
+        f" `primacy read-only {best.key} off` opens it",
     )
 
 
-def of_doubtful_claims(primary: Server, claimed: Sequence[Server]) -> tuple[str, str]:
+def of_doubtful_claims(primary: Member, claimed: Sequence[Member]) -> tuple[str, str]:
     names, first = " and ".join(str(server.key) for server in claimed), claimed[0].key
     if len(claimed) > 1:
         keys = [server.key for server in _most_complete([server for server in claimed if not server.is_silent])]
@@ -79,7 +80,7 @@ def of_doubtful_claims(primary: Server, claimed: Sequence[Server]) -> tuple[str,
     return f"{first} may have been promoted, and does not respond", f"start it; or {without_it}"
 
 
-def of_restarted_claim(primary: Server, claimed: Server) -> tuple[str, str]:
+def of_restarted_claim(primary: Member, claimed: Member) -> tuple[str, str]:
     return (
         f"{claimed.key} was promoted and has restarted read-only, with {_amount(claimed.surplus(primary))}"
         f" that {primary.key} lacks",
@@ -89,22 +90,22 @@ def of_restarted_claim(primary: Server, claimed: Server) -> tuple[str, str]:
     )
 
 
-def of_unconfirmed_failure(primary: Server, claimed: Server) -> tuple[str, str]:
+def of_unconfirmed_failure(primary: Member, claimed: Member) -> tuple[str, str]:
     return (
         f"{claimed.key} was promoted by hand, but the failure of {primary.key} is not confirmed",
         f"wait; or `primacy adopt {claimed.key} --accept-loss` gives up what only {primary.key} has",
     )
 
 
-def of_silent_holders(primary: Server, holders: Sequence[Server]) -> tuple[str, str]:
-    names = ", ".join(str(server.key) for server in holders)
+def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, str]:
+    names = ", ".join(str(server.key) for server in replicas)
     return (
         f"{primary.key} has restarted without transactions that it had, and {names} may have them",
-        f"start {names}; or `primacy forget {holders[0].key}` gives up what only that server has",
+        f"start {names}; or `primacy forget {replicas[0].key}` gives up what only that server has",
     )
 
 
-def of_demotion(primary: Server) -> tuple[str, str]:
+def of_demotion(primary: Member) -> tuple[str, str]:
     return (
         f"{primary.key} is read-only and has a stopped channel, but no server has replaced it",
         f"`primacy replication reset {primary.key}` removes that channel, and"
@@ -112,7 +113,7 @@ def of_demotion(primary: Server) -> tuple[str, str]:
     )
 
 
-def of_rebuild(server: Server) -> tuple[str, str]:
+def of_rebuild(server: Member) -> tuple[str, str]:
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", f"`primacy rebuild {server.key}` copies it again"
     if server.instance is not None and server.instance.allows_anonymous:
@@ -120,11 +121,11 @@ def of_rebuild(server: Server) -> tuple[str, str]:
     return f"the data of {server.key} differs from that of the primary", _rebuild(server)
 
 
-def of_stranger(server: Server) -> tuple[str, str]:
+def of_other_server(server: Member) -> tuple[str, str]:
     return f"{server.key} has returned without the data that it had as the primary", _rebuild(server)
 
 
-def _rebuild(server: Server) -> str:
+def _rebuild(server: Member) -> str:
     return f"`primacy rebuild {server.key}` exports what the primary lacks, and replaces its data"
 
 
@@ -152,7 +153,7 @@ def _of_loss(policy: Policy, action: Action, scope: str) -> str:
 
 
 def _of_other_writer(members: Members, action: Action) -> str:
-    for server in members.state.snapshot.members(members.state.cluster_id):
+    for server in members.cluster.snapshot.members(members.cluster.cluster_id):
         if server.takes_writes and server.key != action.server and server.group is None:
             return f"`primacy read-only {server.key} on` gives up what only that server has; or {_split(server.key)}"
     return "decide which server is the primary, and make the others read-only"
@@ -169,7 +170,7 @@ def _of_attachment(members: Members, action: Action) -> str:
 def _of_standby(members: Members, action: Action, plan: Plan) -> str:
     """Return the remedy for a failover for which only a standby is left; empty for any other refusal."""
     banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
-    standby = next((server.member.subcluster for server in members.responding() if server.key in banned), "")
+    standby = next((server.record.subcluster for server in members.responding() if server.key in banned), "")
     if not standby or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
         return ""
     return (
@@ -189,8 +190,8 @@ def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
     if any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
         reason = reason if action.is_reported else f"{action.finding.description}; {reason}"
-        scope = members.state.snapshot.scope_argument(action.finding.cluster_id)
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.state.policy, action, scope))
+        scope = members.cluster.snapshot.scope_argument(action.finding.cluster_id)
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.cluster.policy, action, scope))
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
     if remedy := _of_standby(members, action, plan):

@@ -7,13 +7,12 @@ from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.declarations import Declaration, branch_of
+from services.recovery.core.cluster.record import REPLACED, ClusterRecord, MemberRecord, RecordUpdate, Role
+from services.recovery.core.cluster.situation import silence
 from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Member, RecordUpdate, Role
 from services.recovery.core.procedures.rebuild import rebuild_order
-from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
-from services.recovery.core.situation import silence
+from services.recovery.core.servers.replicate_from import has_filters, why_not_replicate_from
 from services.shared.mysql.extra_transactions import extra_of, newest_by_server, why_cannot_catch_up
 from services.shared.topology.instance import Instance, is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -22,12 +21,12 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 
 def standby(
-    record: PublishedPrimary,
+    record: ClusterRecord,
     alias: str,
     servers: Sequence[Instance],
     joining: Sequence[Instance],
     name: str,
-    merged: PublishedPrimary | None,
+    merged: ClusterRecord | None,
     *,
     rebuild: bool = False,
     force: bool = False,
@@ -65,11 +64,15 @@ def standby(
     }
     for server in joining:
         former = merged.member(server.server_uuid) if merged is not None else None
-        member = record.member(server.server_uuid) or former or Member(server.server_uuid, server.key, Role.REPLICA)
+        member = (
+            record.member(server.server_uuid) or former or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
+        )
         if server.key in diverged:
-            member = Member(server.server_uuid, server.key, Role.DIVERGED)
+            member = MemberRecord(server.server_uuid, server.key, Role.DIVERGED)
         elif member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
-            member = Member(server.server_uuid, server.key, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
+            member = MemberRecord(
+                server.server_uuid, server.key, Role.REPLICA if is_attached(top, servers) else Role.LEFT
+            )
         notes[server.server_uuid] = replace(member, subcluster=name)
     for member in merged.members if merged is not None else ():  # These are absent or detached.
         if member.role is Role.PRIMARY and member.server_uuid not in notes:
@@ -147,13 +150,13 @@ def _why_other_data(server: Instance, primary: Instance) -> str:
     return f"{server.key} has {extra}, which {primary.key} lacks" if extra else why_cannot_catch_up(server, primary)
 
 
-def needing_copy(record: PublishedPrimary, name: str, notes: Iterable[Member] = ()) -> list[Member]:
+def needing_copy(record: ClusterRecord, name: str, notes: Iterable[MemberRecord] = ()) -> list[MemberRecord]:
     """Return the members of a standby that `--rebuild` replaces, once the record has these notes."""
     members = {member.server_uuid: member for member in (*record.members, *notes)}.values()
     return [member for member in members if member.subcluster == name and member.role in (Role.DIVERGED, Role.COPYING)]
 
 
-def replacement(member: Member, server: Instance, primary: Instance, alias: str) -> str:
+def replacement(member: MemberRecord, server: Instance, primary: Instance, alias: str) -> str:
     """Return the effect of a rebuild on a member, from new readings; refuse if it now has unrelated data."""
     are_read = server.reading.last_check_valid and primary.reading.last_check_valid
     has_own_data = member.role is Role.DIVERGED and server.executed_gtid_set
@@ -185,13 +188,13 @@ def _have_common_history(server: Instance, primary: Instance) -> bool:
     return not writers(server).isdisjoint(writers(primary))
 
 
-def next_to_rebuild(record: PublishedPrimary, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
+def next_to_rebuild(record: ClusterRecord, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
     """Return a member of a standby that needs a copy, replicas before their sources; None: there is none."""
     keys = [snapshot.known_as(member.endpoint) for member in needing_copy(record, name)]
     return min(keys, key=lambda key: (*rebuild_order(snapshot, key), key), default=None)
 
 
-def primary_to_release(record: PublishedPrimary, servers: Sequence[Instance], name: str) -> Instance:
+def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name: str) -> Instance:
     """Return the primary of a standby that can become a cluster of its own: all its members are below that server."""
     if name == record.active_subcluster:
         raise DeclarationRefused(f"{name} has the primary: switch over to {record.standbys[0]} first")

@@ -12,15 +12,15 @@ from datetime import timedelta
 
 from services.recovery.core.candidates.eligibility import why_no_source
 from services.recovery.core.cluster.decision import Action, Row
-from services.recovery.core.cluster.members import Members, Server
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.members import Members
+from services.recovery.core.cluster.record import REPLACED, ClusterRecord, Role
+from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.errors import PlanRefused
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.positions import channel_from, executed, lag_of, received, without
-from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
-from services.recovery.core.situation import Situation, instance_of, silence
+from services.recovery.core.servers.positions import channel_from, executed, lag_of, received, without
+from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -40,13 +40,9 @@ class Standby:
     problem: str = ""
 
 
-def subclusters_by_key(record: PublishedPrimary, snapshot: TopologySnapshot) -> dict[InstanceKey, str]:
-    return {snapshot.known_as(member.endpoint): member.subcluster for member in record.members if member.subcluster}
-
-
-def servers_in(record: PublishedPrimary, snapshot: TopologySnapshot, subcluster: str) -> list[Instance]:
+def servers_in(record: ClusterRecord, snapshot: TopologySnapshot, subcluster: str) -> list[Instance]:
     """Return the members of a subcluster as last read, by endpoint."""
-    by_key = subclusters_by_key(record, snapshot)
+    by_key = {snapshot.known_as(member.endpoint): member.subcluster for member in record.members if member.subcluster}
     return [instance_of(snapshot, key) for key in sorted(by_key) if by_key[key] == subcluster]
 
 
@@ -74,7 +70,7 @@ def _can_lead(server: Instance) -> bool:
 # The shape.
 
 
-def standby_calls(members: Members, primary: Server) -> Iterator[Action]:
+def standby_calls(members: Members, primary: Member) -> Iterator[Action]:
     """Yield a call for each replica with a source that its subcluster does not allow.
 
     The primary of a standby replicates from the primary of the cluster. Every other replica has a source in its own
@@ -88,7 +84,7 @@ def standby_calls(members: Members, primary: Server) -> Iterator[Action]:
         return members.action(Row.DRIFT, RecoveryKind.STANDBY, replica.key, reason, source)
 
     movable = {server.key for server in servers if _is_movable(members, server)}
-    in_standby = {server.key for server in servers if server.member.subcluster in record.standbys}
+    in_standby = {server.key for server in servers if server.record.subcluster in record.standbys}
     for server in servers:
         if server.reading and server.key in movable - in_standby and in_standby.intersection(server.reading.sources):
             yield move(server.reading, primary.key, "it replicates from a standby")
@@ -96,7 +92,7 @@ def standby_calls(members: Members, primary: Server) -> Iterator[Action]:
     for name in record.standbys:
         # Row 14 cannot help the replicas of a dead server that a promotion has left without a source.
         sources = (server for server in servers if server.role is Role.REPLICA or not server.is_silent)
-        own = [server.instance for server in sources if server.instance and server.member.subcluster == name]
+        own = [server.instance for server in sources if server.instance and server.record.subcluster == name]
         tops = [top for top in tops_of(own) if top.key in movable]
         for top in tops:
             leader = tops[0]
@@ -107,7 +103,7 @@ def standby_calls(members: Members, primary: Server) -> Iterator[Action]:
                 yield move(top, primary.key, f"the standby {name} does not follow the primary")
 
 
-def _is_movable(members: Members, server: Server) -> bool:
+def _is_movable(members: Members, server: Member) -> bool:
     """Return whether a member is an ordinary replica that no operator has stopped or taken out of service."""
     reading = server.reading
     if reading is None or server.role is not Role.REPLICA or len(reading.channels) != 1 or reading.downtime:
@@ -121,7 +117,7 @@ def _is_movable(members: Members, server: Server) -> bool:
 # The state.
 
 
-def standbys_of(record: PublishedPrimary, snapshot: TopologySnapshot, *, counts: bool = False) -> list[Standby]:
+def standbys_of(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bool = False) -> list[Standby]:
     """Return the state of each standby of a cluster.
 
     Args:
@@ -163,7 +159,7 @@ def _age_of_data(top: Instance, primary: Instance) -> timedelta | None:
     return lag_of(top, primary.key) if channel.io_state is ThreadState.ON else channel.heartbeat_age
 
 
-def _missing_count(record: PublishedPrimary, snapshot: TopologySnapshot, servers: Sequence[Instance]) -> int | None:
+def _missing_count(record: ClusterRecord, snapshot: TopologySnapshot, servers: Sequence[Instance]) -> int | None:
     """Return how many transactions of the active subcluster no responding server of a standby has; None = unknown."""
     primary = snapshot.known_as(record.endpoint)
     replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
@@ -188,16 +184,16 @@ def successor_in(situation: Situation, standby: str) -> InstanceKey:
     Raises:
         PlanRefused: There is no such standby, or none of its members can succeed the primary.
     """
-    policy, primary = situation.policy, str(situation.failed)
-    standbys = sorted(set(policy.subclusters.values()) - {policy.active_subcluster})
-    if standby == policy.active_subcluster:
+    cluster, primary = situation.cluster, str(situation.failed)
+    standbys = sorted(set(cluster.subclusters.values()) - {cluster.active_subcluster})
+    if standby == cluster.active_subcluster:
         raise PlanRefused(primary, PlanRefusal.NOTHING_TO_DO, f"{standby} already has the primary, {primary}")
     if standby not in standbys:
         remedy = f"name {' or '.join(standbys)}" if standbys else "name a replica as HOST:PORT"
         raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_INDICATED, f"{standby} is no standby of it: {remedy}")
 
     candidates = {replica.key for replica in situation.replicas if replica.reading.last_check_valid}
-    own = (server for server in situation.cluster if policy.standby_of(server.key) == standby)
+    own = (server for server in situation.servers if cluster.standby_of(server.key) == standby)
     tops = [
         top for top in tops_of([server for server in own if server.reading.last_check_valid]) if top.key in candidates
     ]

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from services.recovery.core.cluster.decision import Action, Row
-from services.recovery.core.cluster.members import Members, Server
-from services.recovery.core.model.member import Role
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.members import Members
+from services.recovery.core.cluster.record import Role
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.topology.channel import Upstream, UpstreamState
@@ -35,7 +36,7 @@ def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
         if known is None or known.state is UpstreamState.FOUND:
             known = Upstream(options_of(channel), server_uuid=record.server_uuid)
         upstreams[channel.name] = replace(known, stopped=is_stopped_by_hand(channel)) if is_working else known
-    servers = state.snapshot.members(state.cluster_id)
+    servers = state.cluster.snapshot.members(state.cluster.cluster_id)
 
     def has_ended(upstream: Upstream) -> bool:
         is_deleted = upstream.state is UpstreamState.FOUND and is_working and upstream.server_uuid == record.server_uuid
@@ -46,7 +47,7 @@ def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
     return None if kept == record.upstreams else kept
 
 
-def upstream_calls(members: Members, primary: Server) -> Iterator[Action]:
+def upstream_calls(members: Members, primary: Member) -> Iterator[Action]:
     """Yield a call for each member whose upstreams are not those of its role, the primary first.
 
     A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.

@@ -12,16 +12,16 @@ from dataclasses import replace
 from functools import reduce
 from uuid import UUID
 
+from services.recovery.core.cluster.situation import Situation, instance_of, unreadable
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState, numbered
-from services.recovery.core.positions import executed, missing, received, union, without
 from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
 from services.recovery.core.safety.no_avoidable_loss import abandoned
-from services.recovery.core.situation import Situation, instance_of, unreadable
+from services.recovery.core.servers.positions import executed, missing, received, union, without
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -47,11 +47,9 @@ def plan(
     machine = RecoveryMachine(
         _recovery(situation),
         situation.catch_up_timeout,
-        situation.policy,
+        situation.cluster,
         side_effects,
-        situation.former_primaries,
         has_agent=situation.has_agent and not model.crashes,  # An assumed crash may be that of the whole host.
-        recorded_position=situation.recorded_position,
     )
     commands = deque(machine.start(snapshot, now).commands)
     while commands:
@@ -144,7 +142,7 @@ def _at_one_moment(situation: Situation, *, crashes: bool) -> Iterator[Instance]
         return
     # What no replica had received when it was read was not acknowledged by one, or has arrived since.
     in_flight = has
-    for member in situation.cluster:
+    for member in situation.servers:
         if primary.key in member.sources:
             in_flight = without(in_flight, received(member, primary.key))
         elif member.sources and member.key != primary.key:  # It cannot be ahead of its source.

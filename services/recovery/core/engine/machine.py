@@ -21,13 +21,13 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.durability import remembered_channel
-from services.recovery.core.hooks import HookPoint
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import instance_of, is_absent
 from services.recovery.core.model.errors import TooLateToCancel
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes.procedure import change_topology
 from services.recovery.core.procedures.failover import failover
 from services.recovery.core.procedures.fence import fence_former_primary
@@ -43,9 +43,9 @@ from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, Side
 from services.recovery.core.procedures.standby import move_for_standby
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.procedures.upstream import reconcile_upstreams
+from services.recovery.core.safety.durability import remembered_channel
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.situation import instance_of, is_absent
 from services.recovery.core.steps.catalogue import as_command, command_class
 from services.recovery.core.steps.command import Command, Context, GuardResult, StepResult
 from services.recovery.core.steps.operations import StopReplica
@@ -111,23 +111,21 @@ class RecoveryMachine:
         self,
         recovery: Recovery,
         apply_timeout: timedelta = timedelta(seconds=10),
-        policy: PlanningPolicy = DEFAULT_POLICY,
+        cluster: Cluster | None = None,
         side_effects: SideEffects = NO_SIDE_EFFECTS,
-        former_primaries: frozenset[InstanceKey] | None = None,
         *,
         has_agent: bool = False,
-        recorded_position: str = "",
     ) -> None:
         """Continue from the current state of a recovery.
 
         Args:
             apply_timeout: Longest time without progress of the candidate's applier, unless the request sets a limit.
-            former_primaries, has_agent, recorded_position: See `Situation`.
+            cluster: As it is now; None: one without a record, and with the default policy.
+            has_agent: See `Situation`.
         """
-        self.run = Run(recovery, policy, apply_timeout, former_primaries)
+        self.run = Run(recovery, cluster or Cluster(recovery.cluster_id), apply_timeout)
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
         self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is failover
-        self.run.recorded_position = recorded_position
         self.run.has_routers = side_effects.has_routers
         self._side_effects = SideEffectSchedule(self.run, side_effects)
         self._late_fences = LateFences(self.run)
@@ -150,7 +148,7 @@ class RecoveryMachine:
     def start(self, snapshot: TopologySnapshot, now: datetime) -> Actions:
         """Start a new recovery: its first steps are written to the journal together with its registration."""
         self.run.snapshot, self.run.now, self.run.phase_time = snapshot, now, now
-        if self.run.is_stranger(self.run.old_primary):
+        if self.run.is_other_server(self.run.old_primary):
             self.run.observe(self.run.old_primary)
         self.run.has_agent &= not is_absent(self.run.old_primary)  # Its files are not those of the primary.
         self._side_effects.replicas = tuple(replica.key for replica in snapshot.direct_replicas(self.recovery.failed))
@@ -267,7 +265,7 @@ class RecoveryMachine:
             may_discard = step.discards_relay_log(StopReplica().apply(server))
             return [server] if may_discard and (read_time is None or run.now - read_time > _FRESH) else []
         due_servers = []
-        for member in run.situation().cluster:
+        for member in run.situation().servers:
             read_time, discovered = run.read_times.get(member.key), instance_of(run.snapshot, member.key).reading
             if not member.reading.has_failed:
                 is_due = everything or read_time is None or run.now - read_time > _FRESH
@@ -293,7 +291,7 @@ class RecoveryMachine:
 
         # Without GTID, a re-point after a promotion applies the relay log to the common position first.
         for source in _discarded_relay_logs(step, server) if recovery.promotion_position is None else ():
-            if problem := why_only_copy(server, source, (*situation.cluster, self.run.server(source))):
+            if problem := why_only_copy(server, source, (*situation.servers, self.run.server(source))):
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
         # A promotion that a former leader has carried out is only completed.
@@ -393,10 +391,10 @@ class RecoveryMachine:
         return Context(
             run.snapshot,
             run.now,
-            was_primary=lambda key: run.former_primaries is None or key in run.former_primaries,
+            was_primary=lambda key: run.cluster.record is None or key in run.cluster.replaced,
             has_agent=run.has_agent,
             apply_timeout=run.apply_timeout,
-            remembered_channel=remembered_channel(run.policy.remembered),
+            remembered_channel=remembered_channel(run.cluster.remembered),
             hook_calls=self._side_effects.calls,
         )
 

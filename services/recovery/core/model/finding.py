@@ -1,4 +1,4 @@
-"""What other services report: findings with the blockers of their recovery, the primaries of clusters, the leader."""
+"""What other services report: findings with the blockers of their recovery, and the leader."""
 
 from __future__ import annotations
 
@@ -8,11 +8,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from services.recovery.core.model.member import Member, Pause, ServerEffect
-from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
-from services.shared.topology.channel import Upstream
 from services.shared.topology.key import InstanceKey
 
 RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {
@@ -112,96 +109,6 @@ class BlockedFinding:
     until_time: datetime | None = None
     by: str = ""
     gates: tuple[GateState, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class ReplacedPrimary:
-    """A server that used to be the primary of a cluster."""
-
-    endpoint: InstanceKey
-    server_uuid: str
-    epoch: int
-
-
-@dataclass(frozen=True, slots=True)
-class Drain:
-    """A switchover asks clients to wait, at most until `end_time` on the clock of the leader that began it."""
-
-    log_index: int
-    end_time: datetime
-
-
-@dataclass(frozen=True, slots=True)
-class PublishedPrimary:
-    """The record of a cluster: its primary and its members; fields as in `Primary` and `ClusterRecord` of the protos.
-
-    Attributes:
-        log_index: Log index of the entry: larger is newer, across all clusters; 0 = not known.
-        version: Increases with every change of the primary, the members, the pause or the partner.
-        members: Including the primary, by endpoint.
-        partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
-        forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
-        merged_into: The cluster of which this one has become a standby; empty = none.
-    """
-
-    cluster_id: str
-    alias: str
-    endpoint: InstanceKey
-    server_uuid: str
-    epoch: int
-    former: tuple[ReplacedPrimary, ...] = ()
-    log_index: int = 0
-    publish_time: datetime | None = None
-    recovery_id: str = ""
-    version: int = 0
-    members: tuple[Member, ...] = ()
-    pause: Pause | None = None
-    partner: str = ""
-    forgotten: frozenset[str] = frozenset()
-    drain: Drain | None = None
-    upstreams: tuple[Upstream, ...] = ()
-    planned_work: PlannedWork = field(default_factory=PlannedWork)
-    effects: tuple[ServerEffect, ...] = ()
-    merged_into: str = ""
-
-    def member(self, server_uuid: str) -> Member | None:
-        return next((member for member in self.members if member.server_uuid == server_uuid), None)
-
-    @property
-    def is_forgotten(self) -> bool:
-        """Whether an operator has forgotten the whole cluster or made it a standby; it counts as not published."""
-        return bool(self.merged_into) or (self.server_uuid in self.forgotten and not self.members)
-
-    @property
-    def subclusters(self) -> list[str]:
-        """The names of its subclusters, sorted; empty: it has no standby."""
-        return sorted({member.subcluster for member in self.members} - {""})
-
-    @property
-    def active_subcluster(self) -> str:
-        """The subcluster that has the primary. Every other one is a standby."""
-        return next((member.subcluster for member in self.members if member.server_uuid == self.server_uuid), "")
-
-    @property
-    def standbys(self) -> list[str]:
-        return [name for name in self.subclusters if name != self.active_subcluster]
-
-    def is_draining(self, now: datetime) -> bool:
-        return self.drain is not None and now < self.drain.end_time
-
-    def is_paused(self, now: datetime) -> bool:
-        return self.pause is not None and self.pause.is_active(now)
-
-    @property
-    def inherited(self) -> dict[InstanceKey, str]:
-        """For each replaced MariaDB primary, `gtid_binlog_state` of its successor at the promotion."""
-        replaced = (member for member in self.members if member.server_uuid != self.server_uuid and member.position)
-        return {member.endpoint: member.position for member in replaced}
-
-    @property
-    def former_uuids(self) -> set[str]:
-        """The server UUIDs of the other servers that were the primary before."""
-        return {former.server_uuid for former in self.former} - {"", self.server_uuid}
 
 
 @dataclass(frozen=True, slots=True)

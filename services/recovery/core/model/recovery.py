@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
@@ -283,3 +284,9 @@ class JournalRecord:
     @property
     def acknowledgement(self) -> Acknowledgement | None:
         return self.recovery.acknowledgement
+
+
+def trace_ids(recovery: Recovery) -> tuple[int, int]:
+    """Return the ids of the trace of a recovery and of its first span there."""
+    own = uuid.UUID(recovery.recovery_id).int
+    return int(recovery.trace_id, 16) if recovery.trace_id else own, own & 0xFFFF_FFFF_FFFF_FFFF or 1

@@ -17,21 +17,12 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.agents import why_cannot_fetch
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import Veto, loss_veto, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_in_relay_log, outcome
+from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.positions import (
-    Held,
-    applied_all,
-    by_position,
-    has_own_transactions,
-    missing,
-    read_from,
-    received,
-)
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
     promotion_step,
@@ -44,7 +35,16 @@ from services.recovery.core.procedures.refusals import Obstacle, refused, why_no
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
-from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of, is_absent
+from services.recovery.core.servers.agents import why_cannot_fetch
+from services.recovery.core.servers.positions import (
+    Held,
+    applied_all,
+    by_position,
+    has_own_transactions,
+    missing,
+    read_from,
+    received,
+)
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.catch_up import CatchUpCommand, catch_up_step
@@ -71,7 +71,7 @@ _END_RESCUE_ATTEMPTS: Final = 40
 
 
 @dataclass
-class Setbacks:
+class Failures:
     """What has failed so far, and the replicas that had their attempt at a rescue; see `Situation` for the others."""
 
     excluded: dict[InstanceKey, str] = field(default_factory=dict)
@@ -94,41 +94,41 @@ def failover(run: Run) -> Procedure[None]:
 
 
 def _promote_best_replica(run: Run) -> Procedure[StepResult]:
-    setbacks = Setbacks()
-    yield from _end_rescues(run, setbacks)
+    failures = Failures()
+    yield from _end_rescues(run, failures)
     # The choice of a former leader stands: it may already have promoted that replica.
-    is_chosen = run.is_done(StepKind.CHOOSE) and run.recovery.successor not in setbacks.excluded
-    promoted = (yield from _promote(run, setbacks)) if is_chosen else None
-    rounds_left = _ROUNDS_PER_SERVER * len(run.situation().cluster)
+    is_chosen = run.is_done(StepKind.CHOOSE) and run.recovery.successor not in failures.excluded
+    promoted = (yield from _promote(run, failures)) if is_chosen else None
+    rounds_left = _ROUNDS_PER_SERVER * len(run.situation().servers)
     while promoted is None:
         if (rounds_left := rounds_left - 1) < 0:
-            raise Abort(f"{setbacks}the servers keep changing")
+            raise Abort(f"{failures}the servers keep changing")
 
         # 1. Stop all movement, so that positions can be compared.
-        yield from _fence_and_freeze(run, setbacks)
+        yield from _fence_and_freeze(run, failures)
 
         # 2. A replica that an operator has promoted is the only candidate. All other servers are read-only.
-        plan = plan_adoption(_situation(run, setbacks))
+        plan = plan_adoption(_situation(run, failures))
         yield from stop_other_writers(run, besides=plan.successor if plan else None)
         require_single_writer(run, plan.successor if plan else None)
 
         # 3. Fetch the last transactions from a primary that was fenced by SQL, or from the agent of an ended one.
         if plan is None and run.situation().fenced is not None:
-            yield from _fetch_from_old_primary(run, setbacks)
+            yield from _fetch_from_old_primary(run, failures)
         elif plan is None and run.has_agent and run.situation().primary_has_ended:
-            yield from _rescue(run, setbacks)
+            yield from _rescue(run, failures)
 
         # 4. Choose, and state the loss. Policy may refuse it.
-        plan = plan or plan_promotion(_situation(run, setbacks))
-        _require_no_needless_loss(run, plan, setbacks)
-        take_choice(run, plan if plan.successor else replace(plan, refusal_reason=f"{setbacks}{plan.refusal_reason}"))
+        plan = plan or plan_promotion(_situation(run, failures))
+        _require_no_needless_loss(run, plan, failures)
+        take_choice(run, plan if plan.successor else replace(plan, refusal_reason=f"{failures}{plan.refusal_reason}"))
 
         # 5. Let the candidate apply everything, and make it writable.
-        promoted = yield from _promote(run, setbacks)
+        promoted = yield from _promote(run, failures)
     return promoted
 
 
-def _fence_and_freeze(run: Run, setbacks: Setbacks) -> Procedure[None]:
+def _fence_and_freeze(run: Run, failures: Failures) -> Procedure[None]:
     """Fence the old primary, and stop the replicas from receiving; in later rounds, only those that came back."""
     situation, primary, is_first_round = run.situation(), run.old_primary, run.fence is None
     has_begun = run.recovery.last_step(StepKind.FENCE, primary.key) is not None
@@ -141,74 +141,74 @@ def _fence_and_freeze(run: Run, setbacks: Setbacks) -> Procedure[None]:
     if primary.stalled:
         run.observe(primary)  # Once its clients are gone, discovery may no longer see that it cannot commit.
     frozen = {step.instance for step in run.recovery.steps if step.kind is StepKind.FREEZE and not is_first_round}
-    replicas = [replica for replica in situation.members if replica.key not in frozen]
+    replicas = [replica for replica in situation.candidates if replica.key not in frozen]
     steps: list[Step | Command] = [*freeze_steps(replicas, primary.key)]
     if is_first_round or (
         primary.reading.last_check_valid and (situation.is_fenced_from_outside or not situation.is_fenced)
     ):
         hold = FENCERS_HOLD if run.policy.fence_required or run.has_agent else None
         # A primary that hangs may continue, which is better than no primary.
-        kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, setbacks).successor)
+        kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, failures).successor)
         steps.insert(0, FenceCommand(replace(fence_step(primary), hold=hold), kills=kills))
-    yield Together(steps, can_do_without=lambda: _can_promote(run, setbacks))
+    yield Together(steps, can_do_without=lambda: _can_promote(run, failures))
 
 
-def _can_promote(run: Run, setbacks: Setbacks) -> bool:
+def _can_promote(run: Run, failures: Failures) -> bool:
     """Return whether policy allows a promotion with what is known now."""
-    return plan_promotion(_situation(run, setbacks)).successor is not None
+    return plan_promotion(_situation(run, failures)).successor is not None
 
 
-def _plan_ignoring_loss(run: Run, setbacks: Setbacks) -> Plan:
+def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
     policy = replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST)
-    return plan_promotion(replace(_situation(run, setbacks), policy=policy, automatic=False))
+    return plan_promotion(replace(_situation(run, failures).with_policy(policy), automatic=False))
 
 
-def _rescue(run: Run, setbacks: Setbacks) -> Procedure[None]:
+def _rescue(run: Run, failures: Failures) -> Procedure[None]:
     """Let the most advanced candidate fetch what only the files of the ended primary have. A failure blocks nothing."""
     failed = run.recovery.failed
-    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, setbacks)).first_to_apply:
+    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, failures)).first_to_apply:
         replica = run.server(plan.first_to_apply)
         source = read_from(replica, failed)
         has = received(replica, source)
-        if replica.key in setbacks.rescued or has is None or why_cannot_fetch(replica, source):
+        if replica.key in failures.rescued or has is None or why_cannot_fetch(replica, source):
             return
-        setbacks.rescued.add(replica.key)
+        failures.rescued.add(replica.key)
         if not applied_all(replica, source):
             longest = _time_left(run, plan.candidates)
             applied = yield from execute(ApplyCommand(apply_step(replica), target=str(has), longest=longest))
             if not applied.done:
-                _note_unapplied(run, setbacks, replica.key, applied)
+                _note_unapplied(run, failures, replica.key, applied)
                 continue
         # If policy allows no promotion without these transactions, the rescue continues while it makes progress.
-        step, lasting = rescue_step(run.server(replica.key), failed), not _can_promote(run, setbacks)
+        step, lasting = rescue_step(run.server(replica.key), failed), not _can_promote(run, failures)
         yield from execute(
             RescueCommand(step, primary=run.old_primary, timeout=run.policy.rescue_timeout, lasting=lasting)
         )
-        yield from _end_rescues(run, setbacks)
+        yield from _end_rescues(run, failures)
         if run.server(replica.key).reading.last_check_valid:
             return
 
 
-def _end_rescues(run: Run, setbacks: Setbacks) -> Procedure[None]:
+def _end_rescues(run: Run, failures: Failures) -> Procedure[None]:
     """Remove the temporary channels, also those of a former leader. A replica that may still have one is excluded."""
     for attempts_left in reversed(range(_END_RESCUE_ATTEMPTS)):
         last = {step.instance: step for step in run.recovery.steps if step.operations_of(EndRescue)}
         unfinished = (
             key for key, step in last.items() if (step.kind, step.state) != (StepKind.END_RESCUE, StepState.DONE)
         )
-        replicas = [run.server(key) for key in unfinished if key and key not in setbacks.excluded]
+        replicas = [run.server(key) for key in unfinished if key and key not in failures.excluded]
         if not replicas:
             return
         for replica, result in zip(replicas, (yield Together(list(map(end_rescue_step, replicas)))), strict=True):
             if not result.done and (result.state is not StepState.SKIPPED or not attempts_left):
-                setbacks.excluded[replica.key] = (
+                failures.excluded[replica.key] = (
                     f"its temporary channel was not removed: {result.error or result.outcome}"
                 )
 
 
-def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
+def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     """Let the most advanced candidate receive what only the fenced primary has."""
-    situation, plan = _situation(run, setbacks), _plan_ignoring_loss(run, setbacks)
+    situation, plan = _situation(run, failures), _plan_ignoring_loss(run, failures)
     if plan.first_to_apply is None:
         return
     replica = run.server(plan.first_to_apply)
@@ -223,7 +223,7 @@ def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
         yield Together(freeze_steps([replica], situation.failed))
 
 
-def _require_no_needless_loss(run: Run, plan: Plan, setbacks: Setbacks) -> None:
+def _require_no_needless_loss(run: Run, plan: Plan, failures: Failures) -> None:
     """Keep a primary that was serving rather than lose its transactions; only an operator's first choice may."""
     fences = run.situation().steps_on(run.old_primary, StepKind.FENCE)
     can_continue = any(fence.undo for fence in fences) and run.old_primary.reading.last_check_valid
@@ -231,15 +231,15 @@ def _require_no_needless_loss(run: Run, plan: Plan, setbacks: Setbacks) -> None:
         can_continue
         and not run.old_primary.stalled
         and plan.loss.gtid_set
-        and (str(setbacks) or not run.situation().is_forced)
+        and (str(failures) or not run.situation().is_forced)
     ):
         raise Abort(
-            f"{setbacks}{plan.successor} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
+            f"{failures}{plan.successor} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
         )
 
 
-def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
-    """Promote the chosen replica; return None, and add the reason to the setbacks, if that fails."""
+def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
+    """Promote the chosen replica; return None, and add the reason to the failures, if that fails."""
     successor, interim = run.successor, run.recovery.interim
     promote, unfrozen = promotion_step(run, run.old_primary), _unfrozen(run)
 
@@ -253,7 +253,7 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
             longest = _time_left(run, run.recovery.candidates)
             applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
             if not applied.done:
-                _note_unapplied(run, setbacks, successor.key, applied)
+                _note_unapplied(run, failures, successor.key, applied)
                 return None
         fetch = catch_up_step(successor, source, interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
@@ -263,14 +263,14 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
             then=[fetch] if fetch else [promote] if is_quick else [],
         )
         if not applied.done:
-            _note_unapplied(run, setbacks, first.key, applied)
+            _note_unapplied(run, failures, first.key, applied)
             return None
         if isinstance(applied, ApplierResult) and applied.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
             run.update(promotion_position=applied.promotion_position)
         target = lost_donor.executed_gtid_set if lost_donor else ""
         if fetch is not None and not (yield from execute(CatchUpCommand(fetch, target=target))).done:
-            setbacks.passed_over.add(successor.key)
+            failures.passed_over.add(successor.key)
             return None
 
     if unfrozen:  # They could reconnect to the old primary, and acknowledge commits that the stated loss omits.
@@ -280,16 +280,16 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
         return promoted
     if isinstance(promoted, GuardResult) and promoted.refusal is PlanRefusal.NOT_ENABLED:
         raise Abort(promoted.error)
-    if isinstance(promoted, GuardResult) and promoted.error not in setbacks.objections:
-        setbacks.objections.append(promoted.error)  # The next round may remove its cause.
+    if isinstance(promoted, GuardResult) and promoted.error not in failures.objections:
+        failures.objections.append(promoted.error)  # The next round may remove its cause.
     else:
-        setbacks.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
+        failures.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
     return None
 
 
-def _note_unapplied(run: Run, setbacks: Setbacks, replica: InstanceKey, applied: StepResult) -> None:
-    failures = setbacks.stuck if run.server(replica).reading.last_check_valid else setbacks.excluded
-    failures[replica] = f"it did not apply its relay log: {applied.error}"
+def _note_unapplied(run: Run, failures: Failures, replica: InstanceKey, applied: StepResult) -> None:
+    reasons = failures.stuck if run.server(replica).reading.last_check_valid else failures.excluded
+    reasons[replica] = f"it did not apply its relay log: {applied.error}"
 
 
 def _unfrozen(run: Run) -> list[InstanceKey]:
@@ -306,11 +306,11 @@ def _time_left(run: Run, candidates: Sequence[PromotionCandidate]) -> timedelta 
     return max((run.recovery.start_time or run.now) + DEADLINE - run.now, run.apply_timeout)
 
 
-def _situation(run: Run, setbacks: Setbacks) -> Situation:
+def _situation(run: Run, failures: Failures) -> Situation:
     # Descendants of dead replicas are candidates only if they were frozen.
     between = frozenset(step.source for step in run.recovery.steps if step.kind is StepKind.FREEZE and step.source)
     return run.situation(
-        excluded=setbacks.excluded, stuck=setbacks.stuck, passed_over=frozenset(setbacks.passed_over), between=between
+        excluded=failures.excluded, stuck=failures.stuck, passed_over=frozenset(failures.passed_over), between=between
     )
 
 
@@ -333,11 +333,13 @@ def plan_failover(situation: Situation) -> Plan:
 
 def choose_successor(situation: Situation) -> Choice:
     """Return the choice among the replicas of a primary and their own replicas."""
-    cluster = ReplicaSet.of(situation)
+    replica_set = ReplicaSet.of(situation)
     if situation.kind is RecoveryKind.DEAD_CO_PRIMARY:  # The other one is a primary already, wherever it is.
-        anywhere = replace(cluster.policy, prevent_cross_data_center=False, prevent_cross_region=False)
-        cluster = replace(cluster, policy=replace(anywhere, fail_promotion_on_lag=None), indirect=())
-    return choose(cluster, situation.excluded, is_requested=situation.is_forced)
+        anywhere = replace(
+            situation.policy, prevent_cross_data_center=False, prevent_cross_region=False, fail_promotion_on_lag=None
+        )
+        replica_set = replace(replica_set, cluster=replace(situation.cluster, policy=anywhere), indirect=())
+    return choose(replica_set, situation.excluded, is_requested=situation.is_forced)
 
 
 def plan_adoption(situation: Situation) -> Plan | None:
@@ -348,9 +350,9 @@ def plan_adoption(situation: Situation) -> Plan | None:
     primary = situation.primary
     writers = [
         server
-        for server in situation.cluster
+        for server in situation.servers
         if server.writable and server.key not in (primary.key, *primary.sources, *situation.excluded)
-        if server.key not in (situation.former_primaries or ()) or server.key == situation.target
+        if server.key not in situation.cluster.replaced or server.key == situation.target
         if server.sources in ((), (primary.key,))
         and (situation.acts_as_primary(server) or has_own_transactions(server, primary))
     ]
@@ -359,7 +361,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
     (writer,) = writers
     if any(by_position(replica, primary.key) for replica in situation.direct_replicas):
         return None  # The place in its binary log at which it was promoted is not known.
-    if abandoned(situation, writer) or not applied_all(writer, primary.key) or situation.policy.banned(writer):
+    if abandoned(situation, writer) or not applied_all(writer, primary.key) or situation.cluster.banned(writer):
         return None
     # It is compared as the replica that it was. On MariaDB, its own writes would count as those of the primary.
     replicated = writer.mariadb_gtid_state.replica_position if writer.mariadb_gtid_state else ""
@@ -367,11 +369,10 @@ def plan_adoption(situation: Situation) -> Plan | None:
     writer = replace(
         writer, channels=channels, channels_left_over=False, executed_gtid_set=replicated or writer.executed_gtid_set
     )
-    snapshot = situation.snapshot.with_instances([writer])
-    situation = replace(situation, snapshot=snapshot, passed_over=frozenset({writer.key}))
+    situation = replace(situation.with_readings([writer]), passed_over=frozenset({writer.key}))
     choice = choose_successor(situation)
-    adopted = outcome(choice.cluster, writer)
-    if any(replica.key in adopted.lost for replica in choice.cluster.reachable):
+    adopted = outcome(choice.replica_set, writer)
+    if any(replica.key in adopted.lost for replica in choice.replica_set.reachable):
         return None
     reason = "it was promoted by an operator, and lacks no transaction of a reachable server"
     plan = _promotion(situation, choice, adopted, reason)
@@ -384,10 +385,10 @@ def _to_target(situation: Situation, choice: Choice, best: Outcome, target: Inst
     if named is None:
         reason = why_no_target(situation, target)
         return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
-    if banned := why_banned(named, situation.policy):
+    if banned := why_banned(named, situation.cluster):
         reason = f"{target} is never promoted: {banned[1]}"
         return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_BANNED, reason)
-    wanted = outcome(choice.cluster, named)
+    wanted = outcome(choice.replica_set, named)
     obstacle = _why_not_instead(choice, wanted, best)
     if not obstacle:
         return _promotion(situation, choice, wanted, "it was named")
@@ -406,7 +407,7 @@ def _why_not_instead(choice: Choice, wanted: Outcome, best: Outcome) -> str:
     if (refusal := choice.refusals.get(key)) and not refusal[0].is_veto:
         return refusal[1]
     if wanted.behind > best.behind:
-        has_tried = key in choice.cluster.without_donor
+        has_tried = key in choice.replica_set.without_donor
         return "it did not catch up" if has_tried else f"it cannot get all transactions of {best.candidate.key}"
     if wanted.donor is not None and wanted.donor.key in wanted.lost and wanted.donor.key not in best.lost:
         return f"{wanted.donor.key} would be lost: {wanted.lost[wanted.donor.key]}"
@@ -415,10 +416,10 @@ def _why_not_instead(choice: Choice, wanted: Outcome, best: Outcome) -> str:
 
 def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen: str = "") -> Plan:
     """Return the plan that promotes a candidate, unless a veto forbids it."""
-    cluster, successor = choice.cluster, chosen.candidate
-    own = cluster.holdings.get(successor.key, Held(None, None))
-    holdings = {**cluster.holdings, successor.key: Held(chosen.has, own.errant, own.foreign)}
-    loss = expected_loss(situation, successor, holdings if cluster.by_gtid else None)
+    replica_set, successor = choice.replica_set, chosen.candidate
+    own = replica_set.holdings.get(successor.key, Held(None, None))
+    holdings = {**replica_set.holdings, successor.key: Held(chosen.has, own.errant, own.foreign)}
+    loss = expected_loss(situation, successor, holdings if replica_set.by_gtid else None)
     listed = explain(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)
     if forbidden := refusal if refusal and refusal[0].is_veto else _loss_veto(situation, successor, loss):
@@ -478,7 +479,7 @@ def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandida
 def _hint_at_standby(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
     """Return how to promote a standby that responds, as an addition to a reason; empty = there is none."""
     banned = (candidate.instance for candidate in candidates if candidate.refusal is Refusal.STANDBY)
-    if situation.target is not None or not (standby := situation.policy.standby_of(next(banned, None))):
+    if situation.target is not None or not (standby := situation.cluster.standby_of(next(banned, None))):
         return ""
     return f"; a standby is promoted only by request: `primacy failover {situation.failed} --to {standby}`"
 
@@ -515,7 +516,7 @@ def plan_co_primary(situation: Situation) -> Plan:
     # A writable co-primary must not remain beside a new primary; unknown counts as writable.
     if not situation.policy.co_primary_must_promote_other and other.read_only is True:
         return _promotion(situation, choice, choice.best)
-    wanted = outcome(choice.cluster, other)
+    wanted = outcome(choice.replica_set, other)
     if obstacle := _why_not_instead(choice, wanted, choice.best):
         reason = f"{other.key}, the other primary, must be promoted and cannot be: {obstacle}"
         return refused(situation, explain(choice, choice.best), PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED, reason)
@@ -528,7 +529,7 @@ def plan_forced(situation: Situation) -> Plan:
     The lag of a replica does not matter here: the failover waits until it has caught up, and nothing is lost.
     """
     patient = replace(situation.policy, fail_promotion_on_lag=None, fail_promotion_if_applier_behind=False)
-    return plan_failover(replace(situation, policy=patient))
+    return plan_failover(situation.with_policy(patient))
 
 
 def why_not_forced(situation: Situation) -> Obstacle | None:

@@ -27,7 +27,7 @@ def _make_replica_read_only(run: Run) -> Procedure[bool]:
     Its fence would stay in force while it replicates, and refuse even the temporary tables of readers.
     """
     server = run.old_primary
-    is_replica = bool(server.sources) and server.key not in (run.situation().former_primaries or ())
+    is_replica = bool(server.sources) and server.key not in run.situation().cluster.replaced
     if not (is_replica and server.writable and dialect_of(server).mariadb):
         return False
     return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done

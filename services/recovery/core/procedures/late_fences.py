@@ -10,10 +10,10 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import actual_loss, corrected
-from services.recovery.core.situation import instance_of
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step
 from services.shared.topology.instance import Instance

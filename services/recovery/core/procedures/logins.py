@@ -17,13 +17,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from services.recovery.core.durability import acknowledges, before_writes
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.positions import channel_from
 from services.recovery.core.procedures.promotion import direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.safety.durability import acknowledges, before_writes
+from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.configure import waits_for
 from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_step, visit_step
 from services.recovery.core.steps.operations import ReleaseCommits, dialect_of

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.failover import other_of_pair, plan_co_primary, plan_failover, plan_forced
@@ -17,7 +18,6 @@ from services.recovery.core.procedures.reopen import plan_writable
 from services.recovery.core.procedures.standby import plan_standby_move
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.procedures.upstream import plan_upstreams
-from services.recovery.core.situation import Situation
 
 _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_PRIMARY: plan_failover,

@@ -7,14 +7,13 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.candidates.outcome import only_in_relay_log
-from services.recovery.core.durability import before_writes, desired, enforced
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import upstream_steps
+from services.recovery.core.safety.durability import before_writes, desired, enforced
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
-from services.recovery.core.situation import Situation
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.command import StepResult
@@ -35,7 +34,7 @@ from services.recovery.core.steps.publish import PublishResult
 from services.recovery.core.steps.repoint import ErrantResult, follow_step, repoint_step, swap_semi_sync, unstarted_step
 from services.recovery.core.steps.restore import restore_steps
 from services.recovery.core.steps.verify import VerifyCommand, verify_step
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
@@ -105,7 +104,7 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
 
 def _with_events(promote: Step, chosen: Instance, failed: Instance, situation: Situation) -> Step:
     """Return the promotion, with statements that enable the old primary's scheduled events if policy says so."""
-    enabled = enable_events(chosen, failed, situation.cluster) if situation.policy.move_events else ()
+    enabled = enable_events(chosen, failed, situation.servers) if situation.policy.move_events else ()
     return replace(promote, operations=(*promote.operations, *enabled)) if enabled else promote
 
 
@@ -173,7 +172,7 @@ def _roll_back(run: Run) -> Procedure[str]:
     results += yield Together(rest)
     was_stopped = run.recovery.last_step(StepKind.UPSTREAM) or run.is_done(StepKind.FENCE, recovery.failed)
     if was_stopped and not in_doubt and run.old_primary.reading.last_check_valid:
-        upstreams = upstream_steps(replace(run.old_primary, upstreams=()), run.policy.upstreams, is_primary=True)
+        upstreams = upstream_steps(replace(run.old_primary, upstreams=()), run.cluster.upstreams, is_primary=True)
         rest += upstreams
         results += yield Together(upstreams)
     problems = [
@@ -215,7 +214,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     first = [key for key in _followers(run) if key not in last]
 
     # A channel that the promotion has left is stopped with all others, and may have the name of an upstream.
-    upstreams = upstream_steps(run.successor, run.policy.upstreams, is_primary=True, starts=True)
+    upstreams = upstream_steps(run.successor, run.cluster.upstreams, is_primary=True, starts=True)
     is_detached = promoted is not None and promoted.reading is not None and not promoted.reading.channels
     beside = upstreams if is_detached else []
 
@@ -380,7 +379,7 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
         yield from _lost_steps([run.server(key)], recovery.source_before(key), run.policy)
 
 
-def _lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPolicy) -> Iterator[Step]:
+def _lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: Policy) -> Iterator[Step]:
     """Yield the detachments that keep lost replicas from a returning former primary."""
     for replica in sorted(lost, key=lambda replica: replica.key):
         if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.inventory import Inventory, why_not_cloned
+from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
@@ -14,8 +14,8 @@ from services.recovery.core.procedures.fence import fence, fence_and_compare, re
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
-from services.recovery.core.replicate_from import configured_delay, has_filters
-from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.servers.inventory import Inventory, why_not_cloned
+from services.recovery.core.servers.replicate_from import configured_delay, has_filters
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import InstallPlugin, dialect_of
 from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, clone_operations
@@ -225,7 +225,7 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
     replicas = [
         replica
         for replica in situation.snapshot.direct_replicas(primary.key)
-        if replica.key != server.key and replica.key not in situation.policy.hands_off
+        if replica.key != server.key and replica.key not in situation.cluster.hands_off
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
         if has_filters(replica) is False and not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)

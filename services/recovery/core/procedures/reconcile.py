@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.durability import acknowledges, desired, enforced, is_disturbed, why_unattainable
+from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.safety.durability import acknowledges, desired, enforced, is_disturbed, why_unattainable
 from services.recovery.core.steps.operations import (
     InstallSemiSync,
     Operation,
@@ -44,7 +44,7 @@ an IO thread that is connecting to a silent host needs 2 s to stop, and under st
 def reconcile(run: Run) -> Procedure[None]:
     """Remove every difference that can be removed now."""
     yield from _clean_up(run, (step for step in run.recovery.steps if step.state is StepState.UNKNOWN))
-    members = (member for member in run.situation().cluster if not member.reading.has_failed)
+    members = (member for member in run.situation().servers if not member.reading.has_failed)
     yield Together([Step(0, StepKind.PREFLIGHT, member.key) for member in members])
     plan = run.accept(plan_reconcile(run.situation()))
     run.update(successor=plan.successor, loss=plan.loss)
@@ -87,10 +87,10 @@ def _clean_up(run: Run, interrupted: Iterable[Step]) -> Procedure[None]:
 
 def plan_reconcile(situation: Situation) -> Plan:
     """Plan the steps that are possible now; each may make further ones possible."""
-    primary, policy = situation.primary, situation.policy
+    primary = situation.primary
     if not primary.writable:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} is not a writable primary")
-    if not policy.remembered.strict and (obstacle := why_unattainable(situation)):
+    if not situation.cluster.remembered.strict and (obstacle := why_unattainable(situation)):
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
     return situation.plan(primary.key, (step for step in _steps(situation) if step.operations), NO_PROMOTION)
 
@@ -98,8 +98,8 @@ def plan_reconcile(situation: Situation) -> Plan:
 def _goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
     """Yield the servers that may be changed, with their desired settings. A former primary is left to its rejoin."""
     primary, is_enforced = situation.primary, enforced(situation) is not None
-    for server in situation.cluster:
-        is_excluded = server.key in situation.policy.hands_off or (server.downtime and not server.downtime.is_drain)
+    for server in situation.servers:
+        is_excluded = server.key in situation.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
         has_role = server.key == primary.key or (server.sources and not server.leads)
         if server.reading.last_check_valid and has_role and not is_excluded:
             goal = desired(situation, primary, server, direct=primary.key in server.sources)
@@ -123,7 +123,7 @@ def _steps(situation: Situation) -> Iterator[Step]:
     has_enough = staying >= (own.replica_count or primary.semi_sync.wait_for_replica_count or 1)
 
     # Commits start to wait only if they can complete, unless strict durability was in force before.
-    must_wait = situation.policy.is_strict and situation.policy.remembered.strict
+    must_wait = situation.policy.is_strict and situation.cluster.remembered.strict
     is_relaxed = durability is not None and not durability.is_strict and primary.semi_sync.source_enabled
     if primary.semi_sync.source_enabled is not None and (has_enough or must_wait or is_relaxed):
         yield _wait_step(primary, own)
@@ -227,7 +227,7 @@ def option_file_lines(situation: Situation) -> Iterator[tuple[Instance, Mapping[
     if durability is None or waits is None:
         return
     for server, goal in _goals(situation):
-        shares_site = sum(member.data_center == server.data_center for member in situation.cluster) > 1
+        shares_site = sum(member.data_center == server.data_center for member in situation.servers) > 1
         is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
         at_start = altered(waits, source=False, replica=bool(goal.source or goal.replica) and not is_local)
         if not dialect_of(server).persists_variables and (options := _unsaved(situation, server, at_start)):

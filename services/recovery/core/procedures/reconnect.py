@@ -6,13 +6,13 @@ for a network timeout. A restarted IO thread shows which is true, and the next a
 
 from __future__ import annotations
 
+from services.recovery.core.cluster.situation import Situation, silence
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryState, StepKind
-from services.recovery.core.positions import channel_from
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.situation import Situation, silence
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.candidates.choice import ranked
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, Plan, PlanRefusal, PromotionCandidate
-from services.recovery.core.situation import Situation
 from services.shared.topology.key import InstanceKey
 
 Obstacle = tuple[PlanRefusal, str]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.fence import fence_and_compare
@@ -15,10 +16,9 @@ from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
-from services.recovery.core.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.situation import Situation, instance_of, silence
+from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
@@ -119,6 +119,6 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
     # A new installation has the server ID of the member that it replaces, so it would skip its transactions, too.
     if reason := why_cannot_catch_up(replace(server, server_uuid=situation.failed_uuid or server.server_uuid), primary):
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"
-    if reason := why_out_of_order(server, primary, situation.snapshot, situation.policy.inherited):
+    if reason := why_out_of_order(server, primary, situation.snapshot, situation.cluster.inherited):
         return PlanRefusal.VETO, reason
     return None

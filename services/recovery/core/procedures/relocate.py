@@ -17,6 +17,7 @@ from typing import Final
 
 from services.recovery.core.candidates.choice import PREFERRED, choose_source, near, ranked
 from services.recovery.core.candidates.eligibility import why_banned, why_no_source
+from services.recovery.core.cluster.situation import Situation, instance_of, silence, unreadable
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -27,12 +28,11 @@ from services.recovery.core.model.plan import (
     Refusal,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.positions import executed, held, missing, received, received_position
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.repoint import why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
-from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
-from services.recovery.core.situation import Situation, instance_of, silence, unreadable
+from services.recovery.core.servers.positions import executed, held, missing, received, received_position
+from services.recovery.core.servers.replicate_from import has_filters, why_not_replicate_from
 from services.recovery.core.steps.repoint import repoint_step
 from services.recovery.core.steps.verify import VerifyCommand, verify_step
 from services.shared.topology.instance import Instance
@@ -101,7 +101,7 @@ def _situation(run: Run) -> Situation:
             changed.append(unreadable(run.server(key), f"could not be re-pointed: {step.error}"))
         elif step.state is StepState.FAILED and step.source is not None:
             changed.append(unreadable(run.server(step.source), f"{key} did not replicate from it: {step.error}"))
-    return replace(run.situation(), snapshot=run.snapshot.with_instances(changed))
+    return replace(run.situation(), cluster=replace(run.cluster, snapshot=run.snapshot.with_instances(changed)))
 
 
 def plan_relocation(situation: Situation) -> Plan:
@@ -169,7 +169,7 @@ def plan_moves(
 
 def plan_intermediate(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead intermediate primary, as if it were dead now."""
-    situation = replace(situation, policy=situation.policy.within_subcluster_of(situation.failed))
+    situation = replace(situation, cluster=situation.cluster.within_subcluster_of(situation.failed))
     failed = situation.primary
     above = _healthy_above(situation)
     siblings = _siblings(situation)
@@ -211,7 +211,7 @@ def _regroup(situation: Situation, moves: Moves) -> InstanceKey | None:
     """Re-point the remaining replicas to the best of them; return it if no other server was chosen before."""
     if len(moves.left) < 2:
         return None  # Orchestrator counts a single replica as its own leader, but no replica would replicate from it.
-    best = choose_source(situation.primary, moves.left, situation.policy).best
+    best = choose_source(situation.primary, moves.left, situation.cluster).best
     if best is None:
         return None
     leader = best.candidate
@@ -277,7 +277,7 @@ def _why_no_place(sibling: Instance, situation: Situation) -> tuple[Refusal, str
         return Refusal.UNREACHABLE, f"it {silent}"
     if not sibling.replicating:
         return Refusal.NOT_REPLICATING, "one of its replication threads is not running"
-    if unfit := why_no_source(sibling) or why_banned(sibling, situation.policy):
+    if unfit := why_no_source(sibling) or why_banned(sibling, situation.cluster):
         return unfit
     filters = has_filters(sibling), has_filters(failed)
     if None not in filters and filters[0] != filters[1]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core.durability import before_writes
+from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.procedures.in_order import in_order
@@ -16,8 +16,8 @@ from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.procedures.upstream import upstream_steps
+from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.situation import Situation, instance_of, silence
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.operations import SetReadOnly, SetSemiSync
@@ -57,11 +57,11 @@ def plan_writable(situation: Situation) -> Plan:
     # A power cut can restore the channel that a promotion has removed. That of the declared co-primary stays.
     sources = [instance_of(situation.snapshot, source) for source in primary.sources]
     partner = next(
-        (source.key for source in sources if restarted and source.server_uuid == situation.policy.partner != ""), None
+        (source.key for source in sources if restarted and source.server_uuid == situation.cluster.partner != ""), None
     )
     for source in sources:
         # A silent replica may have been promoted by hand; that matters only while this server takes no writes.
-        is_harmless = source.key in (situation.former_primaries or ()) or not silence(source) or primary.writable
+        is_harmless = source.key in situation.cluster.replaced or not silence(source) or primary.writable
         is_restored = restarted and is_harmless and source.cluster_id == primary.cluster_id and partner is None
         if not is_restored and source.key != partner:
             return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
@@ -69,7 +69,7 @@ def plan_writable(situation: Situation) -> Plan:
     steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     if (sources or (restarted and primary.channels_left_over)) and partner is None:
         steps[:0] = _removal_of_channels(primary)
-    steps += upstream_steps(primary, situation.policy.upstreams, is_primary=True, starts=restarted)
+    steps += upstream_steps(primary, situation.cluster.upstreams, is_primary=True, starts=restarted)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 
 

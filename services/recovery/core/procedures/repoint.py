@@ -21,10 +21,12 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
 from services.recovery.core.model.change import ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import (
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.positions import (
     channel_from,
     executed,
     from_other_sources,
@@ -35,9 +37,7 @@ from services.recovery.core.positions import (
     union,
     without,
 )
-from services.recovery.core.replicate_from import unread_settings, why_not_replicate_from, why_out_of_order
-from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.situation import Situation, instance_of, silence, sources_above
+from services.recovery.core.servers.replicate_from import unread_settings, why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.change import change_step, start_step, stop_step
 from services.recovery.core.steps.operations import (
@@ -51,6 +51,7 @@ from services.recovery.core.steps.operations import (
     WaitForTransactions,
 )
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -156,7 +157,7 @@ def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Insta
     channel = channel_from(orphan, situation.failed)
     assert channel is not None
     try:
-        check_place(situation.snapshot, orphan, target, situation.policy)
+        check_place(situation.cluster, orphan, target)
         _check_positioning(orphan, target, channel)
         check_sets(situation.snapshot, orphan, target, situation.failed, is_orphan=True)
     except Refused as refused:
@@ -164,22 +165,22 @@ def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Insta
     return ""
 
 
-def check_place(snapshot: TopologySnapshot, replica: Instance, target: Instance, policy: PlanningPolicy) -> None:
+def check_place(cluster: Cluster, replica: Instance, target: Instance) -> None:
     """Check that an instance may replicate from another; `check_sets` compares their transactions."""
     if replica.key == target.key:
         raise Refused(ChangeRefusal.SAME_INSTANCE, f"{replica.key} cannot replicate from itself")
-    if replica.key in sources_above(snapshot, target.key):
+    if replica.key in sources_above(cluster.snapshot, target.key):
         raise Refused(
             ChangeRefusal.SOURCE_IS_DESCENDANT,
             f"{target.key} replicates from {replica.key}: this would create a replication loop",
         )
     _check_group(replica, target)
-    check_source(replica, target, policy)
-    if reason := why_out_of_order(replica, target, snapshot, policy.inherited):
+    check_source(replica, target, cluster.policy)
+    if reason := why_out_of_order(replica, target, cluster.snapshot, cluster.inherited):
         raise Refused(ChangeRefusal.CANNOT_REPLICATE_FROM, reason)
 
 
-def check_source(replica: Instance, target: Instance, policy: PlanningPolicy) -> None:
+def check_source(replica: Instance, target: Instance, policy: Policy) -> None:
     objection = why_not_replicate_from(replica, target, policy)
     if objection:
         raise Refused(

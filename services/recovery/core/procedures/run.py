@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation, absent, instance_of, unreadable
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import as_applied
-from services.recovery.core.situation import Situation, absent, instance_of, unreadable
+from services.recovery.core.servers.positions import as_applied
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.rescue import RescueResult
@@ -64,12 +64,13 @@ class Run:
     """The state of one recovery on one leader.
 
     Attributes:
+        cluster: As it was when this leader began the recovery. `situation` has the same record, with newer readings.
         snapshot: The topology as discovery sees it now.
         now: The time of the event that is handled.
         apply_timeout: Longest time without progress of an applier, or the limit of the request.
         readings: Servers as this recovery has read them; they take precedence over the snapshot.
         read_times: When each was read, unless a step has changed it since.
-        former_primaries, rebuild_hook: See `Situation`.
+        rebuild_hook: See `Situation`.
         has_agent: See `Situation`; as it was when this leader began.
         has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
@@ -79,16 +80,11 @@ class Run:
         announced: The intents that were written for `Together.then`.
     """
 
-    def __init__(
-        self,
-        recovery: Recovery,
-        policy: PlanningPolicy,
-        apply_timeout: timedelta,
-        former_primaries: frozenset[InstanceKey] | None,
-    ) -> None:
+    def __init__(self, recovery: Recovery, cluster: Cluster, apply_timeout: timedelta) -> None:
         self.recovery = recovery
         self.options = recovery.options or RecoveryOptions()
-        self.policy = policy.for_successor(self.options.successor, automatic=recovery.started_by == AUTOMATIC)
+        self.cluster = cluster.for_successor(self.options.successor, automatic=recovery.started_by == AUTOMATIC)
+        self.policy = self.cluster.policy
         self.apply_timeout = self.options.catch_up_timeout or apply_timeout
         self.snapshot = TopologySnapshot()
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
@@ -97,16 +93,14 @@ class Run:
         self.rebuild_hook = ""
         self.has_agent = False
         self.has_routers = False
-        self.recorded_position = ""
         self.fence: StepResult | None = None
         self.rescue: RescueResult | None = None
         self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Sequence[Step] = ()
-        self.former_primaries = former_primaries
         self._made_writable: set[InstanceKey] = set()
         self._ended: set[InstanceKey] = set()
-        self._merged: tuple[TopologySnapshot, TopologySnapshot] | None = None
+        self._merged: tuple[TopologySnapshot, Cluster] | None = None
         self._unwritten: dict[int, Step] = {}
 
     # The servers.
@@ -127,7 +121,7 @@ class Run:
         assert self.recovery.successor is not None
         return self.server(self.recovery.successor)
 
-    def is_stranger(self, server: Instance) -> bool:
+    def is_other_server(self, server: Instance) -> bool:
         """Return whether a server has the address of the primary that a failover replaces, but not its data.
 
         Its position proves nothing about the loss, and its transactions must not be fetched.
@@ -160,20 +154,16 @@ class Run:
             "maybe_promoted": recovery.maybe_promoted,
             "steps": recovery.steps,
             "made_writable": frozenset(self._made_writable),
-            "former_primaries": self.former_primaries,
-            "failed_uuid": recovery.failed_server_uuid,
-            "recorded_position": self.recorded_position,
+            "registered_uuid": recovery.failed_server_uuid,
         }
         if self._merged is None or self._merged[0] is not self.snapshot:  # A merge copies the index of the fleet.
-            self._merged = (
-                self.snapshot,
-                self.snapshot.with_instances(self.readings.values()) if self.readings else self.snapshot,
-            )
-        return Situation(self._merged[1], recovery.failed, self.now, self.policy, recovery.kind, **(known | facts))
+            newest = self.snapshot.with_instances(self.readings.values()) if self.readings else self.snapshot
+            self._merged = self.snapshot, replace(self.cluster, snapshot=newest)
+        return Situation(self._merged[1], recovery.failed, self.now, recovery.kind, **(known | facts))
 
     def observe(self, server: Instance) -> None:
         """Keep a new reading of a server."""
-        if self.is_stranger(server):
+        if self.is_other_server(server):
             server = absent(server, self.recovery.failed_server_uuid)
         before, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
         has_restarted = (server.uptime or timedelta()) < (before.uptime or timedelta())
@@ -193,7 +183,7 @@ class Run:
             self._ended.add(server.key)
         if step.kind in (StepKind.FENCE, StepKind.BLOCK) and server.key == self.recovery.failed:
             self.fence, self.rescue = result, None  # It may have run again since its log was read.
-            if result.done and result.reading is not None and self.is_stranger(result.reading):
+            if result.done and result.reading is not None and self.is_other_server(result.reading):
                 self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
         if isinstance(result, RescueResult):
             self.rescue = result

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.hooks import (
+from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.model.hooks import (
     NO_HOOKS,
     Due,
     Hook,
@@ -22,7 +23,6 @@ from services.recovery.core.hooks import (
 )
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Abort, Run
-from services.recovery.core.situation import instance_of
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.hook import HookCommand, hook_step
 from services.recovery.core.steps.publish import StoreCommand

@@ -5,6 +5,7 @@ The move is a topology change like `primacy relocate`, with its checks and its r
 
 from __future__ import annotations
 
+from services.recovery.core.cluster.situation import Situation, instance_of, sources_above
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind
@@ -12,7 +13,6 @@ from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import change_topology, plan_change
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run, execute
-from services.recovery.core.situation import Situation, instance_of, sources_above
 from services.shared.mysql.extra_transactions import extra_of, logged_alone
 
 
@@ -50,4 +50,4 @@ def plan_standby_move(situation: Situation) -> Plan:
 
 def _change(situation: Situation) -> ChangePlan:
     request = ChangeRequest(ChangeKind.RELOCATE, situation.failed, situation.target)
-    return plan_change(ChangeContext(situation.snapshot, request, policy=situation.policy))
+    return plan_change(ChangeContext(situation.cluster, request))

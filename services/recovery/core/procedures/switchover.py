@@ -17,10 +17,10 @@ from typing import Final
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import loss_veto, veto, why_banned, why_broken, why_no_source
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.procedures.failover import why_no_primary
 from services.recovery.core.procedures.logins import has_moved, release_commits, try_logins
 from services.recovery.core.procedures.promotion import (
@@ -36,9 +36,9 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
-from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.safety.loss import why_crash_may_lose
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.positions import applied_all, by_position, channel_from, lag_of, missing
+from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.block import BlockResult, block_step, long_writes_step
 from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
@@ -109,7 +109,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
         # An import continues while its server is read-only, and may use the channel that the primary needs next.
-        for release in release_steps(run.old_primary, run.policy.upstreams):
+        for release in release_steps(run.old_primary, run.cluster.upstreams):
             if not (released := (yield from execute(release))).done:
                 raise Abort(f"nothing was blocked: the upstreams of {primary.key} cannot move: {released.error}")
 
@@ -245,7 +245,7 @@ def _commit_time(run: Run) -> datetime:
 
 def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
-    choice = choose(ReplicaSet(situation.primary, situation.replicas, situation.policy, is_switchover=True))
+    choice = choose(ReplicaSet(situation.primary, situation.replicas, situation.cluster, is_switchover=True))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
     obstacle = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
     if partner is not None:
@@ -300,7 +300,7 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
         named = tuple(replica for replica in replicas if replica.key == situation.target)
         reason = why_no_target(situation, situation.target)
         return named, None if named else (PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
-    replicas = tuple(replica for replica in replicas if not situation.policy.standby_of(replica.key)) or replicas
+    replicas = tuple(replica for replica in replicas if not situation.cluster.standby_of(replica.key)) or replicas
     if len(replicas) == 1:
         return replicas, None
     if not situation.any_target:
@@ -319,17 +319,17 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
 
 
 def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
-    banned = why_banned(target, situation.policy)
-    if standby := situation.policy.standby_of(target.key):
+    banned = why_banned(target, situation.cluster)
+    if standby := situation.cluster.standby_of(target.key):
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} belongs to a standby: name it, with --to {standby}"
     if banned is not None:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is never promoted: {banned[1]}"
-    if target.key in situation.policy.drained:
+    if target.key in situation.cluster.drained:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained: `primacy undrain {target.key}`"
     positions = _all_by_position(choice, target)
-    broken = why_broken(target, situation.failed, None if positions else choice.cluster.flavor)
+    broken = why_broken(target, situation.failed, None if positions else choice.replica_set.flavor)
     if broken is not None:
-        mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.cluster.by_gtid
+        mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.replica_set.by_gtid
         remedy = f", as other replicas do: `primacy replication gtid {target.key} on`" if mixed else ""
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
     without = why_no_source(target)
@@ -340,7 +340,7 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     mismatch = _why_other_source(situation, target)
     if mismatch:
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
-    if has_filters(target) and choice.cluster.has_unfiltered:
+    if has_filters(target) and choice.replica_set.has_unfiltered:
         reason = "its replication filters exclude some changes that other replicas have"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     policy = situation.policy
@@ -361,8 +361,10 @@ def _all_by_position(choice: Choice, target: Instance) -> bool:
 
     Then all of them can continue from the replica's position once it has everything that the primary has.
     """
-    cluster = choice.cluster
-    return not cluster.by_gtid and target.flavor is cluster.flavor and by_position(target, cluster.failed.key)
+    replica_set = choice.replica_set
+    return (
+        not replica_set.by_gtid and target.flavor is replica_set.flavor and by_position(target, replica_set.failed.key)
+    )
 
 
 def _why_other_source(situation: Situation, target: Instance) -> str:
@@ -392,7 +394,7 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named
 
 def _outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
     """Return the outcome of a switchover, in which siblings without GTID must also reach the final position."""
-    result = outcome(choice.cluster, target)
+    result = outcome(choice.replica_set, target)
     followers = (replica for replica in situation.replicas if replica.key in result.sources)
     late = {replica.key: why for replica in followers if (why := _why_not_there(situation, choice, replica))}
     sources = {key: source for key, source in result.sources.items() if key not in late}
@@ -403,11 +405,14 @@ def _outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
 def _stays_below(situation: Situation, choice: Choice, replica: InstanceKey, target: Instance) -> bool:
     """Return whether a replica keeps its source, because the old primary becomes the primary of their standby."""
     primary, policy = situation.primary, situation.policy
-    subcluster = policy.subclusters.get(primary.key)
-    if policy.subclusters.get(replica) != subcluster or policy.subclusters.get(target.key) == subcluster:
+    subcluster = situation.cluster.subclusters.get(primary.key)
+    if (
+        situation.cluster.subclusters.get(replica) != subcluster
+        or situation.cluster.subclusters.get(target.key) == subcluster
+    ):
         return False
     follows = situation.start_replication and not why_not_replicate_from(primary, target, policy, promoted=True)
-    return follows and choice.cluster.by_gtid and not why_no_source(primary)
+    return follows and choice.replica_set.by_gtid and not why_no_source(primary)
 
 
 def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> str:
@@ -416,7 +421,7 @@ def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> s
     It continues reading from the old primary while the target is already writable, but its wait has the same limit as
     the target's.
     """
-    if choice.cluster.by_gtid:
+    if choice.replica_set.by_gtid:
         return ""
     if not replica.replicating:
         return "it does not replicate, and without GTID it must have all changes first"

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
-from services.recovery.core.positions import applied_all
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.run import Procedure, Run
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.positions import applied_all
 from services.recovery.core.steps.operations import (
     ConnectUpstream,
     ExpectPassword,
@@ -55,7 +55,7 @@ def plan_upstreams(situation: Situation) -> Plan:
     """Plan the upstreams of the situation's server; its target is the primary, by default the same server."""
     primary = situation.target or situation.failed
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
-    steps = upstream_steps(situation.primary, situation.policy.upstreams, is_primary=is_primary, starts=is_resumed)
+    steps = upstream_steps(situation.primary, situation.cluster.upstreams, is_primary=is_primary, starts=is_resumed)
     if not is_primary and situation.primary.read_only and situation.primary.semi_sync.source_enabled:
         # The applier of a former primary cannot stop while it waits for a replica.
         steps = [replace(step, operations=(SetSemiSync(source=False), *step.operations)) for step in steps]
@@ -176,7 +176,7 @@ def _creation(upstream: Upstream) -> Iterator[Operation]:
 def why_upstream_stays(server: Instance, situation: Situation) -> str:
     """Return why a server must keep a channel from outside the cluster, with the remedy; empty if it has none such."""
     decided = {
-        upstream.channel.name for upstream in situation.policy.upstreams if upstream.state is not UpstreamState.FOUND
+        upstream.channel.name for upstream in situation.cluster.upstreams if upstream.state is not UpstreamState.FOUND
     }
     for channel in server.upstreams:
         if channel.name not in decided:

@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Final
 
-from services.recovery.core.agents import LogOffer
+from services.recovery.core.cluster.situation import Situation, instance_of, is_absent
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -24,10 +24,10 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.positions import Held, common, executed, missing, union, union_all
-from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
-from services.recovery.core.situation import Situation, instance_of, is_absent
+from services.recovery.core.servers.agents import LogOffer
+from services.recovery.core.servers.positions import Held, common, executed, missing, union, union_all
+from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import extra_of
@@ -127,7 +127,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     if last is None or primary.flavor is None or seen_time is None or timeout is None:
         return unknown, "the executed GTID set of the failed primary was never read"
     fence_times = (step.end_time for step in situation.steps_on(primary, StepKind.FENCE) if may_have_ended_wait(step))
-    if any(time and time >= seen_time for time in (situation.policy.waits_in_doubt.get(primary.key), *fence_times)):
+    if any(time and time >= seen_time for time in (situation.cluster.waits_in_doubt.get(primary.key), *fence_times)):
         return unknown, "the primary stopped responding during a fence, which may have switched semi-sync off"
 
     possible, read = _acknowledgers(situation, holdings)
@@ -166,12 +166,12 @@ def _acknowledgers(
         # A replica that had stopped receiving acknowledged nothing: another client may have taken its place.
         intact = [replica for replica in intact if replica.semi_sync.replica_status is not False]
     else:
-        moved = {member.key for member in situation.cluster if _has_kept_running(member, primary, situation.now)}
+        moved = {member.key for member in situation.servers if _has_kept_running(member, primary, situation.now)}
         moved -= {replica.key for replica in replicas}
         possible = {
             replica.key for replica in replicas if may_acknowledge(replica) and not _is_retired(situation, replica)
         }
-        possible |= policy.acknowledgers - moved - {primary.key}
+        possible |= situation.cluster.acknowledgers - moved - {primary.key}
     return possible, [replica for replica in intact if replica.key in possible]
 
 
@@ -180,8 +180,8 @@ def _is_retired(situation: Situation, replica: Instance) -> bool:
 
     One in the site of a silent primary does not qualify if that site may be cut off: it could start there unnoticed.
     """
-    state, seen_time, site = situation.policy.remembered, replica.reading.last_seen_time, situation.primary.data_center
-    reached_sites = {member.data_center for member in situation.cluster if member.reading.last_check_valid}
+    state, seen_time, site = situation.cluster.remembered, replica.reading.last_seen_time, situation.primary.data_center
+    reached_sites = {member.data_center for member in situation.servers if member.reading.last_check_valid}
     if not situation.primary_has_ended and replica.data_center == site and site not in reached_sites:
         return False
     return (
@@ -196,7 +196,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
 
     After a power cut, servers that do not flush each commit prove nothing, but a refusal would save nothing either.
     """
-    holders = {*situation.policy.acknowledgers, *situation.maybe_promoted}
+    holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted}
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED

@@ -14,10 +14,11 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.candidates.outcome import why_no_donor
-from services.recovery.core.durability import is_confirmed_strict, is_disturbed
+from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.positions import (
+from services.recovery.core.safety.durability import is_confirmed_strict, is_disturbed
+from services.recovery.core.servers.positions import (
     applied_all,
     by_position,
     channel_from,
@@ -32,8 +33,7 @@ from services.recovery.core.positions import (
     unapplied,
     without,
 )
-from services.recovery.core.replicate_from import has_filters
-from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.steps.sequences import NOT_YET_KNOWN
 from services.shared.mysql.extra_transactions import applied_position, extra_of, newest_by_server
@@ -70,7 +70,7 @@ def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey 
     """
     if not has_filters(replica):
         return None
-    originals = set(situation.former_primaries or ()) - {situation.failed}
+    originals = set(situation.cluster.replaced) - {situation.failed}
     if _lacking_of_record(situation, situation.primary):
         originals.add(situation.failed)
     for key in sorted(originals):
@@ -98,10 +98,10 @@ def donation(situation: Situation, target: Instance, holder: InstanceKey) -> Gti
     was_candidate = any(step.state is not StepState.SKIPPED for step in situation.steps_on(donor, StepKind.PROMOTE))
     if was_candidate or _has_tried_to_catch_up(situation, target):
         return None
-    if why_no_donor(donor, target, situation.primary, situation.policy):
+    if why_no_donor(donor, target, situation.primary, situation.cluster):
         return None
     as_it_is = replace(donor, channels=(replace(donor.channels[0], received_gtid_set=""),))
-    return _lacking(target, as_it_is, situation.primary, situation.cluster)
+    return _lacking(target, as_it_is, situation.primary, situation.servers)
 
 
 def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
@@ -118,12 +118,12 @@ def abandoned(situation: Situation, target: Instance, *, with_imports: bool = Fa
     commits of a stalled primary: it cannot send what it has not synced, and has acknowledged none of them.
     The primary keeps importing while it is read-only, so imported transactions do not count in a comparison with it.
     """
-    cluster, primary = situation.cluster, situation.primary
+    servers, primary = situation.servers, situation.primary
     if situation.failed_uuid not in ("", primary.server_uuid):  # It has returned without its data.
         primary = replace(primary, server_uuid=situation.failed_uuid)
     lacking = {
-        member.key: _lacking(target, member, primary, cluster)
-        for member in cluster
+        member.key: _lacking(target, member, primary, servers)
+        for member in servers
         if member.key != target.key and member.reading.last_check_valid
     }
     # A crash may also have taken what the primary had inherited from earlier ones.
@@ -144,7 +144,7 @@ def _lost_of_record(situation: Situation, target: Instance, holder: InstanceKey)
 
 
 def _lacking_of_record(situation: Situation, server: Instance) -> GtidSet | None:
-    had = executed(replace(situation.primary, executed_gtid_set=situation.recorded_position))
+    had = executed(replace(situation.primary, executed_gtid_set=situation.cluster.recorded_position(situation.failed)))
     return without(had, executed(server)) if had else None
 
 
@@ -157,14 +157,14 @@ def shows_waiting_commits(situation: Situation) -> bool:
     primary = situation.primary
     if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
         return False
-    listed = (instance_of(situation.snapshot, key) for key in situation.policy.acknowledgers)
+    listed = (instance_of(situation.snapshot, key) for key in situation.cluster.acknowledgers)
     return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas, *listed))
 
 
-def _lacking(target: Instance, holder: Instance, primary: Instance, cluster: Sequence[Instance]) -> GtidSet | None:
+def _lacking(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet | None:
     has, everything = executed(target), received(holder, read_from(holder, primary.key))
     if isinstance(has, MariadbGtidSet) and isinstance(everything, MariadbGtidSet):
-        return _lacking_on_mariadb(target, holder, primary, cluster)
+        return _lacking_on_mariadb(target, holder, primary, servers)
     if not isinstance(has, MysqlGtidSet) or not isinstance(everything, MysqlGtidSet):
         return None
     lacking = everything.subtract(has)
@@ -174,14 +174,14 @@ def _lacking(target: Instance, holder: Instance, primary: Instance, cluster: Seq
     certain = lacking.only_uuids(filter(None, [primary.server_uuid]))
     is_replica = primary.key in holder.sources
     history = (
-        held(holder, primary, (member.server_uuid for member in cluster)).replicated
+        held(holder, primary, (member.server_uuid for member in servers)).replicated
         if is_replica
         else executed(primary)
     )
     return certain.union(lacking.intersect(history)) if isinstance(history, MysqlGtidSet) else certain
 
 
-def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, cluster: Sequence[Instance]) -> GtidSet:
+def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet:
     """Compare by domain and writer: a server that writes on its own reaches the same sequence numbers."""
     state = target.mariadb_gtid_state
     if state and target.key == primary.key and target.sources:  # A restored channel may have skipped what it has lost.
@@ -194,7 +194,7 @@ def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, c
     copied |= newest_by_server(replicated_up_to)
     relayed = ",".join(channel.received_gtid_set for channel in holder.channels)
     replicated = holder.key == primary.key or holder.sources == (primary.key,)
-    errant_writers = {member.server_id for member in cluster}
+    errant_writers = {member.server_id for member in servers}
     lacking = []
     newest = newest_by_server(f"{holder.executed_gtid_set},{relayed}")
     if holder.key == primary.key and holder.sources and holder.mariadb_gtid_state:

@@ -9,8 +9,8 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -50,7 +50,7 @@ def possible_writers(situation: Situation, besides: InstanceKey | None) -> list[
     """
     return [
         Writer(member.key, evidence, _waiver(member, besides, situation))
-        for member in situation.cluster
+        for member in situation.servers
         if member.key != besides and (evidence := _why_it_may_write(member, situation))
     ]
 
@@ -113,7 +113,7 @@ def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) 
         return Waiver.ENDED_CANDIDATE if replaceable and not responds else None
     if member.group is not None and member.group.name:
         return Waiver.GROUP_MEMBER
-    if responds and member.stalled and member.tx_read_only and member.key in (situation.former_primaries or ()):
+    if responds and member.stalled and member.tx_read_only and member.key in situation.cluster.replaced:
         return Waiver.STALLED_PRIMARY
     if responds:
         in_pair = situation.failed in member.sources and member.key in situation.primary.sources
@@ -123,9 +123,9 @@ def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) 
         attempts = situation.steps_on(member, StepKind.MAKE_READ_ONLY)
         if any(step.state is StepState.FAILED for step in attempts) and not situation.acts_as_primary(member):
             return Waiver.BUSY_REPLICA  # The setting waits behind an applier that executes a long statement.
-        return Waiver.OVERRIDE if member.sources and member.key in policy.hands_off else None
+        return Waiver.OVERRIDE if member.sources and member.key in situation.cluster.hands_off else None
     if member.read_only is None or not situation.acts_as_primary(member):
         return Waiver.SILENT_REPLICA
-    if situation.former_primaries is None or member.key in situation.former_primaries:
+    if situation.cluster.record is None or member.key in situation.cluster.replaced:
         return Waiver.FORMER_PRIMARY
     return Waiver.OVERRIDE if situation.is_forced else None

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.model.member import EffectKind
+from services.recovery.core.cluster.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.steps.command import Command, Context
 from services.recovery.core.steps.operations import ChangeSource, Operations, StartReplica, StopReplica

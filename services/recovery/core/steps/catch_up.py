@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.positions import by_position
+from services.recovery.core.servers.positions import by_position
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import DryRun, StepResult
 from services.recovery.core.steps.operations import Operations, StartReplica

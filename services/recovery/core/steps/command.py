@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import ClassVar, Protocol
 
-from services.recovery.core.hooks import HookCall, HookPoint
-from services.recovery.core.model.member import EffectKind, Role
+from services.recovery.core.cluster.record import EffectKind, Role
+from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.positions import channel_from
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.operations import ChangeSource, Operations, ResetReplica, StopReplica
 from services.recovery.core.steps.sequences import NOT_YET_KNOWN, new_channel, remove_channels

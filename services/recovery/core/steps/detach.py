@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from services.recovery.core.model.member import Role
+from services.recovery.core.cluster.record import Role
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.positions import kept
+from services.recovery.core.servers.positions import kept
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.operations import ChangeSource, StopReplica
 from services.recovery.core.steps.sequences import repoint, stop_receiving

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.hooks import HookCall, HookPoint
-from services.recovery.core.model.member import EffectKind
+from services.recovery.core.cluster.record import EffectKind
+from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.operations import (

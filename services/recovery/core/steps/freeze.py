@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.positions import read_from
+from services.recovery.core.servers.positions import read_from
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.sequences import stop_receiving
 from services.shared.topology.instance import Instance

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from services.recovery.core.hooks import HookCall
+from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.steps.command import Command
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.positions import channel_from
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.operations import (
     ChangeSource,

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.model.member import EffectKind, Role
+from services.recovery.core.cluster.record import EffectKind, Role
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.steps.command import Command, DryRun, StepResult

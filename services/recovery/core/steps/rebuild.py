@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.hooks import HookPoint
-from services.recovery.core.inventory import Inventory
-from services.recovery.core.model.member import REPLACED, Role
+from services.recovery.core.cluster.record import REPLACED, Role
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.servers.inventory import Inventory
 from services.recovery.core.steps.attach import ChannelCommand
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.hook import HookCommand

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.positions import channel_from
+from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (

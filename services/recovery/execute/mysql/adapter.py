@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
-from services.recovery.core.inventory import TableChange
+from services.recovery.core.servers.inventory import TableChange
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.mysql import queries, tables
 from services.recovery.execute.mysql.connection import SqlSession, end_statement

@@ -15,18 +15,9 @@ from typing import Final, NamedTuple, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.health.accounts import ReplicationUser, account_problems, select_replication_users
-from services.recovery.core.health.readiness import (
-    key_changed,
-    login_failed,
-    privileges_missing,
-    replication_account_missing,
-    startup_problem,
-    upstream_password_unusable,
-)
-from services.recovery.core.inventory import why_not_cloned
 from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.procedures.upstream import password_checks
+from services.recovery.core.servers.inventory import why_not_cloned
 from services.recovery.core.steps.operations import ExpectPassword
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
@@ -34,6 +25,15 @@ from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.upstream import password_problem
 from services.recovery.execute.waiting import TimeLimit
 from services.recovery.execute.work import describe
+from services.recovery.health.accounts import ReplicationUser, account_problems, select_replication_users
+from services.recovery.health.readiness import (
+    key_changed,
+    login_failed,
+    privileges_missing,
+    replication_account_missing,
+    startup_problem,
+    upstream_password_unusable,
+)
 from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
 from services.shared.registry.policy import Mode, Policy

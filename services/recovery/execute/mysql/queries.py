@@ -20,7 +20,6 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.health.accounts import select_replication_users
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
@@ -37,6 +36,7 @@ from services.recovery.execute.session import (
     CloneHistory,
     OpenWrite,
 )
+from services.recovery.health.accounts import select_replication_users
 from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
 from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.inventory import Table
+from services.recovery.core.servers.inventory import Table
 from services.recovery.execute.mysql.connection import SqlSession
 from services.shared.mysql.dialect import identifier, literal
 from services.shared.mysql.errors import MysqlError

@@ -28,7 +28,7 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.hooks import (
+from services.recovery.core.model.hooks import (
     NO_HOOKS,
     CallService,
     HookCall,
@@ -43,7 +43,7 @@ from services.recovery.core.hooks import (
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.hook import HookCommand
-from services.recovery.core.trace import trace_headers
+from services.recovery.integrations.traces.spans import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
 from services.recovery.ports import CallHook
 from services.shared.runtime.assembly import OpenChannel

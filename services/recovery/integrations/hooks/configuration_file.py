@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from primacy.recovery.v1 import hook_pb2 as pb
 
-from services.recovery.core.hooks import (
+from services.recovery.core.model.hooks import (
     DEFAULT_ATTEMPTS,
     DEFAULT_TIMEOUT,
     LONGEST,

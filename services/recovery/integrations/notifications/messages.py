@@ -12,14 +12,14 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
 
-from services.recovery.core.cluster.registry_gates import moment
-from services.recovery.core.health.readiness import RECOVERY_BLOCKED
-from services.recovery.core.health.verdict import is_explained_by, type_name, verdict_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.health.readiness import RECOVERY_BLOCKED
+from services.recovery.health.verdict import is_explained_by, type_name, verdict_of
 from services.shared.mysql.gtid import abbreviated
+from services.shared.registry.items import moment
 from services.shared.topology.codes import code_for
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import actions_of

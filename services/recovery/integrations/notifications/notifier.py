@@ -16,7 +16,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NoReturn, Protocol
 
-from services.recovery.core.trace import trace_ids
+from services.recovery.core.model.recovery import trace_ids
 from services.recovery.integrations.hooks.caller import run_program
 from services.recovery.integrations.notifications.messages import Notification, Severity, Target, digest
 from services.recovery.integrations.notifications.send import VARIABLE

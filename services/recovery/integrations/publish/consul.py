@@ -11,7 +11,7 @@ from typing import Any, Final
 import consul
 import requests
 
-from services.recovery.core.key_value_entries import TOKEN, StoredEntries, Write, key_of
+from services.recovery.integrations.publish.key_value_entries import TOKEN, StoredEntries, Write, key_of
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
 
 _ROLLED_BACK: Final = "409 "

@@ -14,7 +14,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from services.recovery.core.key_value_entries import TOKEN, StoredEntries, Write, key_of
+from services.recovery.integrations.publish.key_value_entries import TOKEN, StoredEntries, Write, key_of
 from services.recovery.integrations.publish.ports import StoreUnavailable
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.status import transport_message

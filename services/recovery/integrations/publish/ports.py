@@ -14,7 +14,7 @@ from typing import Final, NoReturn, Protocol, TypeVar
 
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
-from services.recovery.core.key_value_entries import StoredEntries, Write
+from services.recovery.integrations.publish.key_value_entries import StoredEntries, Write
 from services.shared.topology.key import InstanceKey
 
 _FIRST_PAUSE_S: Final = 0.2
@@ -92,7 +92,7 @@ class KeyValueStore(Protocol):
         """Its address without credentials, for messages."""
 
     async def read(self, key: str) -> StoredEntries:
-        """Return the values at a key and directly below it, by name; see `core/key_value_entries.py`."""
+        """Return the values at a key and directly below it, by name; see `key_value_entries.py`."""
 
     async def write(self, key: str, write: Write) -> bool:
         """Write all values, or none if the version of the token has changed; return whether they were written."""

@@ -19,9 +19,16 @@ import pymysql
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.proxysql import (
+from services.recovery.integrations.publish.ports import (
+    ClientThread,
+    KnownPrimaries,
+    StoreUnavailable,
+    error_of,
+    keep_correct,
+)
+from services.recovery.integrations.publish.proxysql_statements import (
     ClusterHostgroups,
     ListedServer,
     WantedHostgroup,
@@ -29,13 +36,6 @@ from services.recovery.core.proxysql import (
     monitor_removal,
     wanted_readers,
     wanted_writer,
-)
-from services.recovery.integrations.publish.ports import (
-    ClientThread,
-    KnownPrimaries,
-    StoreUnavailable,
-    error_of,
-    keep_correct,
 )
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.clock import utc_now
@@ -96,7 +96,7 @@ def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroup
     return (*writers, *readers)
 
 
-def routed_primaries(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> Sequence[PublishedPrimary]:
+def routed_primaries(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> Sequence[ClusterRecord]:
     """Return the primaries of the clusters that have hostgroups."""
     aliases = {hostgroups.cluster for hostgroups in clusters}
     return [primary for primary in node_state.primaries.values() if primary.alias in aliases] if aliases else ()
@@ -201,7 +201,7 @@ class ProxysqlPublisher:
         hostgroups: Callable[[], Sequence[WantedHostgroup]],
         version: Callable[[], object],
         interval: timedelta,
-        primaries: Callable[[], Sequence[PublishedPrimary]] = tuple,
+        primaries: Callable[[], Sequence[ClusterRecord]] = tuple,
     ) -> None:
         """Create the publisher.
 

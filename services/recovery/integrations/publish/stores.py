@@ -27,7 +27,10 @@ from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterRepor
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
-from services.recovery.core.key_value_entries import (
+from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
+from services.recovery.integrations.publish.key_value_entries import (
     TOKEN,
     Announcement,
     Newer,
@@ -36,9 +39,6 @@ from services.recovery.core.key_value_entries import (
     announcements,
     reconcile,
 )
-from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
 from services.recovery.integrations.publish.ports import (
     KeyValueStore,
     KnownPrimaries,

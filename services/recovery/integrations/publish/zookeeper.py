@@ -15,7 +15,7 @@ from kazoo.client import KazooClient, TransactionRequest
 from kazoo.exceptions import KazooException, NodeExistsError, NoNodeError
 from kazoo.handlers.threading import KazooTimeoutError
 
-from services.recovery.core.key_value_entries import ENDPOINT, TOKEN, StoredEntries, Write, key_of
+from services.recovery.integrations.publish.key_value_entries import ENDPOINT, TOKEN, StoredEntries, Write, key_of
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
 
 _CONNECT_SHARE: Final = 0.8

@@ -19,12 +19,13 @@ from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
     P,
+    cluster_of,
     key,
     mariadb_primary,
     mariadb_replica,
     primary,
+    record_of,
     replica,
-    snapshot,
 )
 
 _BY_POSITION: dict[str, Any] = {
@@ -44,7 +45,7 @@ def _replica(name: str = "a", **changes: Any) -> Instance:
 def _plan(*members: Instance, readiness: GtidReadiness = _OFF, **options: Any) -> ChangePlan:
     request = ChangeRequest(ChangeKind.ENABLE_CLUSTER_GTID, P, **options)
     states = {member.key: readiness for member in members}
-    return plan_change(ChangeContext(snapshot(*members), request, primary=P, gtid_readiness=states))
+    return plan_change(ChangeContext(cluster_of(*members, record=record_of(primary())), request, gtid_readiness=states))
 
 
 def _stages(plan: ChangePlan) -> list[tuple[str, str]]:

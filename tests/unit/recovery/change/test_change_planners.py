@@ -19,12 +19,13 @@ from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     key,
     mariadb_replica,
     primary,
+    record_of,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -45,8 +46,9 @@ def stopped(**changes: Any) -> Instance:
 def planned(
     kind: ChangeKind, *instances: Instance, of: str = "a", details: ServerDetails | None = None, **facts: Any
 ) -> ChangePlan:
-    context = ChangeContext(snapshot(ALIVE, *instances) if ALIVE.key not in {each.key for each in instances} else
-                    snapshot(*instances), ChangeRequest(kind, key(of), **facts), primary=P)  # fmt: skip
+    context = ChangeContext(
+        cluster_of(ALIVE, *instances, record=record_of(ALIVE)), ChangeRequest(kind, key(of), **facts)
+    )
     return plan_change(replace(context, details=details or ServerDetails()))
 
 

@@ -24,11 +24,13 @@ from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
     P,
+    cluster_of,
     gtids,
     key,
     mariadb_primary,
     mariadb_replica,
     primary,
+    record_of,
     replica,
     snapshot,
     uuid,
@@ -45,7 +47,7 @@ def running(name: str, received: int = 100, **changes: Any) -> Instance:
 def planned(*instances: Instance, kind: ChangeKind = ChangeKind.RELOCATE, of: str = "a", **facts: Any) -> ChangePlan:
     target = facts.pop("target", "b" if kind is ChangeKind.RELOCATE else None)
     request = ChangeRequest(kind, key(of), key(target) if target else None, **facts)
-    return plan_change(ChangeContext(snapshot(*instances), request, primary=P))
+    return plan_change(ChangeContext(cluster_of(*instances, record=record_of(primary())), request))
 
 
 ALIVE = primary(reading=READ)
@@ -281,7 +283,11 @@ def test_last_semi_synchronous_replica_is_not_moved(change: dict[str, Any]) -> N
 @pytest.mark.parametrize(("kind", "name"), [(ChangeKind.TAKE_SOURCE, "a"), (ChangeKind.REGROUP_REPLICAS, "b")])
 def test_sources_are_read_after_their_replicas(kind: ChangeKind, name: str) -> None:
     chain = snapshot(ALIVE, running("a", source=key("b")), running("b"))
-    groups = affected(ChangeContext(chain, ChangeRequest(kind, key(name)), primary=P))
+    groups = affected(
+        ChangeContext(
+            cluster_of(*chain.instances.values(), record=record_of(primary())), ChangeRequest(kind, key(name))
+        )
+    )
     assert [[server.key.host for server in group] for group in groups] == [["a"], ["b"], ["p"]]
 
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
-from services.recovery.core.detections import Detections, detection_call
-from services.recovery.core.hooks import HookPoint, OnFailure
+from services.recovery.core.cluster.detections import Detections, detection_call
 from services.recovery.core.model.finding import BlockerKind, Finding
+from services.recovery.core.model.hooks import HookPoint, OnFailure
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from tests.support.eventually import eventually

@@ -20,7 +20,8 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
 from services.recovery.core.engine.lease import nanoseconds
-from services.recovery.core.hooks import (
+from services.recovery.core.model.errors import LeaseLost
+from services.recovery.core.model.hooks import (
     Action,
     CallService,
     Hook,
@@ -31,7 +32,6 @@ from services.recovery.core.hooks import (
     PostEvent,
     RunProgram,
 )
-from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.steps.command import Command

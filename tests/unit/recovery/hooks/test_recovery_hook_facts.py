@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from google.protobuf.json_format import MessageToDict
 
-from services.recovery.core.hooks import (
+from services.recovery.core.model.hooks import (
     PLACEHOLDERS,
     CallService,
     Hook,

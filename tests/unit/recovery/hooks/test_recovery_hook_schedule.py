@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.hooks import (
+from services.recovery.core.model.hooks import (
     LONGEST,
     Hook,
     HookPoint,

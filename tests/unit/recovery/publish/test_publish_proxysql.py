@@ -10,8 +10,15 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.finding import Drain, PublishedPrimary
-from services.recovery.core.proxysql import (
+from services.recovery.core.cluster.record import ClusterRecord, Drain
+from services.recovery.integrations.publish.proxysql import (
+    ProxysqlAccount,
+    ProxysqlPublisher,
+    ProxysqlServer,
+    resumed_hostgroups,
+    wanted_hostgroups,
+)
+from services.recovery.integrations.publish.proxysql_statements import (
     ClusterHostgroups,
     ListedServer,
     WantedHostgroup,
@@ -19,13 +26,6 @@ from services.recovery.core.proxysql import (
     require_distinct,
     wanted_readers,
     wanted_writer,
-)
-from services.recovery.integrations.publish.proxysql import (
-    ProxysqlAccount,
-    ProxysqlPublisher,
-    ProxysqlServer,
-    resumed_hostgroups,
-    wanted_hostgroups,
 )
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
@@ -100,7 +100,7 @@ def test_any_node_ends_an_expired_drain_but_revives_no_failed_writer() -> None:
     node_state, groups = NodeState(), [ClusterHostgroups("shop", 10)]
 
     def drain(left: timedelta) -> None:
-        entry = PublishedPrimary("c1", "shop", DB1, "", 1, drain=Drain(7, utc_now() + left))
+        entry = ClusterRecord("c1", "shop", DB1, "", 1, drain=Drain(7, utc_now() + left))
         node_state.change_primaries([entry], first=True)
 
     drain(timedelta(hours=1))
@@ -122,9 +122,9 @@ def test_cluster_without_a_unique_alias_is_left_alone() -> None:
     node_state = NodeState()
     groups = [ClusterHostgroups.parse("shop=10/20"), ClusterHostgroups.parse("blog=11")]
     entries = [
-        PublishedPrimary("c1", "shop", DB1, "", 1),
-        PublishedPrimary("c2", "blog", DB1, "", 1),
-        PublishedPrimary("c3", "blog", DB2, "", 1),
+        ClusterRecord("c1", "shop", DB1, "", 1),
+        ClusterRecord("c2", "blog", DB1, "", 1),
+        ClusterRecord("c3", "blog", DB2, "", 1),
     ]
     node_state.change_primaries(entries, first=True)
     assert wanted_hostgroups(node_state, groups) == (wanted_writer(10, DB1),), "no member is known, so no reader"
@@ -132,7 +132,7 @@ def test_cluster_without_a_unique_alias_is_left_alone() -> None:
 
 def test_only_replicas_that_replicate_are_readers_and_only_the_directory_names_the_writer() -> None:
     node_state = NodeState()
-    node_state.change_primaries([PublishedPrimary(CLUSTER, "shop", key("p"), "", 2)], first=True)
+    node_state.change_primaries([ClusterRecord(CLUSTER, "shop", key("p"), "", 2)], first=True)
     former = replica("former", channels=(), read_only=False)
     late, current = replica("late", lag=timedelta(minutes=1)), replica("current", lag=timedelta())
     node_state.replace_topology(snapshot(primary(reading=READ), former, late, current))

@@ -10,8 +10,8 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.key_value_entries import announcements
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.integrations.publish.key_value_entries import announcements
 from services.recovery.integrations.publish.ports import StoreUnavailable
 from services.recovery.integrations.publish.stores import StorePublisher
 from services.shared.topology.key import InstanceKey
@@ -19,7 +19,7 @@ from services.shared.topology.snapshot import Cluster
 from tests.support.eventually import eventually
 from tests.support.recovery.stores import FakeResolver, FakeStore
 
-SHOP = PublishedPrimary("c1", "shop", InstanceKey("db1", 3306), "u1", epoch=1, log_index=10)
+SHOP = ClusterRecord("c1", "shop", InstanceKey("db1", 3306), "u1", epoch=1, log_index=10)
 NEXT = replace(SHOP, endpoint=InstanceKey("db2", 3306), epoch=2, log_index=20)
 KEY = "mysql/master/shop"
 
@@ -34,7 +34,7 @@ class Directory:
             store, resolver.addresses, "mysql/master", lambda: announcements(self.primaries, {}), interval
         )
 
-    def change(self, primary: PublishedPrimary) -> None:
+    def change(self, primary: ClusterRecord) -> None:
         self.primaries = {primary.cluster_id: primary}
         self.publisher.notice()
 

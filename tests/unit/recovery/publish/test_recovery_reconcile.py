@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.key_value_entries import (
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.integrations.publish.key_value_entries import (
     Announcement,
     Newer,
     StoreAddress,
@@ -16,7 +17,6 @@ from services.recovery.core.key_value_entries import (
     announcements,
     reconcile,
 )
-from services.recovery.core.model.finding import PublishedPrimary
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
 
@@ -116,7 +116,7 @@ def test_any_address_the_host_has_is_right_but_the_first_is_written() -> None:
 def told(*entries: tuple[str, str], **clusters: Cluster) -> tuple[dict[str, str], set[str]]:
     """Return which cluster stores should name under each alias, and the clusters that are not told."""
     primaries = {
-        cluster_id: PublishedPrimary(cluster_id, alias, InstanceKey("db1", 3306), "u", epoch=2, log_index=place)
+        cluster_id: ClusterRecord(cluster_id, alias, InstanceKey("db1", 3306), "u", epoch=2, log_index=place)
         for place, (cluster_id, alias) in enumerate(entries, start=20)
     }
     found, problems = announcements(primaries, clusters)

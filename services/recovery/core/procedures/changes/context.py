@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import silence, sources_above
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -17,10 +19,8 @@ from services.recovery.core.model.change import (
     LeftOut,
     Refused,
 )
-from services.recovery.core.model.member import Member
 from services.recovery.core.model.step import Step, numbered
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.situation import silence, sources_above
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -105,23 +105,27 @@ class ChangeContext:
     """The input of a plan.
 
     Attributes:
-        snapshot: The topology, with new readings of the relevant servers.
-        primary: The primary of the cluster, from the directory; None = not known.
-        former_primaries: As in `Situation`.
-        claimed: The members with the role `claimed`.
-        member: The member that the record of the cluster has at the address of the instance.
+        cluster: That of the instance, with new readings of the relevant servers.
         gtid_readiness: That of each MySQL member, if the change needs it and it could be read.
     """
 
-    snapshot: TopologySnapshot
+    cluster: Cluster
     request: ChangeRequest
-    primary: InstanceKey | None = None
     details: ServerDetails = field(default_factory=ServerDetails)
-    policy: PlanningPolicy = DEFAULT_POLICY
-    former_primaries: frozenset[InstanceKey] | None = frozenset()
-    claimed: tuple[InstanceKey, ...] = ()
-    member: Member | None = None
     gtid_readiness: Mapping[InstanceKey, GtidReadiness | None] = field(default_factory=dict)
+
+    @property
+    def snapshot(self) -> TopologySnapshot:
+        return self.cluster.snapshot
+
+    @property
+    def policy(self) -> Policy:
+        return self.cluster.policy
+
+    @property
+    def primary(self) -> InstanceKey | None:
+        """The endpoint of the primary in the record; None: the cluster is not published."""
+        return None if self.cluster.record is None else self.cluster.record.endpoint
 
     @property
     def instance(self) -> Instance:

@@ -15,9 +15,9 @@ from datetime import timedelta
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
-from services.recovery.core.positions import executed, missing
 from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
 from services.recovery.core.procedures.repoint import check_sets, check_settings, source_step
+from services.recovery.core.servers.positions import executed, missing
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.operations import (
     ChangeSource,

@@ -116,7 +116,7 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     above = context.answering(context.channel_of(source).source)
     up = _move_steps(context, replica, above)
     sibling = replace(replica, channels=(channel.from_source(above.key),))
-    halfway = replace(context, snapshot=context.snapshot.with_instances((sibling,)))
+    halfway = replace(context, cluster=context.cluster.with_readings((sibling,)))
     down = _move_steps(halfway, source, sibling)
     _check_acknowledgements(halfway, above.key, down)
     steps = (*up, *_rollback_barrier(sibling, source), *down)
@@ -154,19 +154,19 @@ def _choose_intermediate(
 ) -> tuple[Instance, Mapping[InstanceKey, str]]:
     """Return the replica that becomes the source of the others, and those that must stay, with the reason."""
     is_alive = source.reading.last_check_valid
-    choice = choose_source(source, replicas, context.policy)
+    choice = choose_source(source, replicas, context.cluster)
     objections = []
     best = choice.best and choice.best.candidate.key
     for replica in sorted(choice.ordered, key=lambda replica: replica.key != best):
         if replica.key in choice.refusals:
             objections.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
-        elif choice.cluster.holdings[replica.key].errant:
+        elif choice.replica_set.holdings[replica.key].errant:
             objections.append(f"{replica.key}: its errant transactions would spread")
         elif not (replica.replicating if is_alive else replica.channels[0].sql_state is ThreadState.ON):
             objections.append(f"{replica.key}: it does not replicate")
         else:
             # A replica that is ahead stays below a dead source, where a failover finds its transactions.
-            return replica, {} if is_alive else outcome(choice.cluster, replica).lost
+            return replica, {} if is_alive else outcome(choice.replica_set, replica).lost
     raise Refused(
         ChangeRefusal.CANNOT_REPLICATE_FROM,
         f"no replica of {source.key} can be the source of the others: {'; '.join(objections)}",
@@ -206,7 +206,7 @@ def _move_steps(
     channel = context.channel_of(replica)
     if channel.source == target.key:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
-    check_place(context.snapshot, replica, target, context.policy)
+    check_place(context.cluster, replica, target)
     by_position = alone and not channel.gtid_positioning
     if not by_position:
         check_gtid(context.snapshot, replica, target, channel)

@@ -52,7 +52,7 @@ def plan_restart(context: ChangeContext) -> ChangePlan:
     """Plan to restart both threads of a replica, so that they adopt changed settings, or an upstream's password."""
     replica = context.instance
     channel = _attached(context, replica)
-    stop = password_renewal(replica, channel, context.policy.upstreams) or stop_step(replica, channel).operations
+    stop = password_renewal(replica, channel, context.cluster.upstreams) or stop_step(replica, channel).operations
     operations = stop + start_step(replica, channel, context.request.timeout).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
     return context.plan((*_semi_sync_at_start(context, replica), restart))

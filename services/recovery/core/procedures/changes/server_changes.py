@@ -10,13 +10,14 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from services.recovery.core.durability import before_writes
+from services.recovery.core.cluster.record import Role
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
-from services.recovery.core.positions import executed, missing
 from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.positions import executed, missing
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.operations import (
     MAX_INJECTED,
@@ -210,13 +211,7 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
 
 def _situation(context: ChangeContext, instance: Instance) -> Situation:
     now = context.snapshot.snapshot_time or datetime.min.replace(tzinfo=UTC)
-    return Situation(
-        context.snapshot,
-        instance.key,
-        now,
-        context.policy,
-        former_primaries=context.former_primaries,
-    ).about(context.member)
+    return Situation(context.cluster, instance.key, now)
 
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
@@ -235,10 +230,10 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     situation = _situation(context, instance)
     if objection := why_second_writer(possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, objection)
-    if context.claimed:
+    if claimed := context.cluster.addresses_of(Role.CLAIMED):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
-            f"{context.claimed[0]} was promoted in place of {instance.key}, and may have newer writes:"
+            f"{claimed[0]} was promoted in place of {instance.key}, and may have newer writes:"
             " `primacy blockers` shows how to keep either",
         )
     if objection := why_abandons(situation, instance):

@@ -14,12 +14,12 @@ from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.registry_gates import moment
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
-from services.recovery.core.planned_work import upgrades
-from services.recovery.core.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
-from services.recovery.core.planned_work.moves import Move, Store, Waiting, Workplace
+from services.recovery.core.procedures.planned_work import upgrades
+from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
+from services.recovery.core.procedures.planned_work.moves import Move, Store, Waiting, Workplace
+from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -133,7 +133,7 @@ def begin(place: Workplace, terms: RollTerms) -> Store:
         state = replace(state, task=terms.task, client_id=terms.client_id, owner=terms.drain.owner)
         return Store(replace(place.work, roll=state), (f"continuing {origin}; left: {_names(state.remaining)}",))
 
-    in_scope = [server for server in place.situation.cluster if terms.site in ("", server.data_center)]
+    in_scope = [server for server in place.situation.servers if terms.site in ("", server.data_center)]
     excused = [server.key for server in in_scope if _is_excused(place, server)]
     keys = tuple(server.key for server in _in_order(place, in_scope) if server.key not in excused)
     if not keys:

@@ -8,13 +8,13 @@ from datetime import datetime, timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.record import ClusterRecord, Role
+from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.change import ChangeRequest
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Role
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
-from services.recovery.core.situation import Situation, instance_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -37,7 +37,6 @@ class Workplace:
         software: The results of this request's `Inspect`; None = the server could not be read.
     """
 
-    record: PublishedPrimary
     situation: Situation
     discovered: TopologySnapshot
     marks: Mapping[InstanceKey, Instance]
@@ -48,6 +47,15 @@ class Workplace:
     ended: Callable[[str], Recovery | None]
     new_id: str
     software: Mapping[InstanceKey, Software | None]
+
+    @property
+    def cluster(self) -> Cluster:
+        return self.situation.cluster
+
+    @property
+    def record(self) -> ClusterRecord:
+        assert self.cluster.record is not None, "work is accepted only for a published cluster"
+        return self.cluster.record
 
     @property
     def work(self) -> PlannedWork:

@@ -7,12 +7,11 @@ tracing does not delay a recovery.
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
 from services.recovery.core.model.finding import Finding
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import Recovery, trace_ids
 from services.recovery.core.model.step import Step, StepState
 from services.shared.runtime.spans import PastSpan, Value
 from services.shared.topology.instance import Instance
@@ -51,12 +50,6 @@ def trace_headers(recovery: Recovery) -> dict[str, str]:
         return {}
     trace_id, span_id = trace_ids(recovery)
     return {"traceparent": f"00-{trace_id:032x}-{span_id:016x}-01"}
-
-
-def trace_ids(recovery: Recovery) -> tuple[int, int]:
-    """Return the ids of the trace of a recovery and of its first span there."""
-    own = uuid.UUID(recovery.recovery_id).int
-    return int(recovery.trace_id, 16) if recovery.trace_id else own, own & 0xFFFF_FFFF_FFFF_FFFF or 1
 
 
 def detection_of(failed: Instance | None, finding: Finding | None, now: datetime) -> tuple[PastSpan, ...]:

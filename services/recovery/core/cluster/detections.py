@@ -19,8 +19,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.hooks import Hook, HookCall, HookFacts
 from services.recovery.core.model.finding import Finding
+from services.recovery.core.model.hooks import Hook, HookCall, HookFacts
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.key import InstanceKey

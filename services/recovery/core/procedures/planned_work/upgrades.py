@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from services.recovery.core.model.errors import WorkRefused
-from services.recovery.core.planned_work.moves import Inspect, Waiting, Workplace
+from services.recovery.core.procedures.planned_work.moves import Inspect, Waiting, Workplace
 from services.shared.mysql.auth_plugins import AuthPlugin, missing_plugins, plugin_remedy
 from services.shared.topology.instance import Instance
 

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.positions import by_position
-from services.recovery.core.replicate_from import has_filters
+from services.recovery.core.servers.positions import by_position
+from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.topology.channel import BinlogPosition, TlsProfile
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _FENCED_WITHIN: Final = timedelta(minutes=1)
 """A former primary that is not fenced this long after its restart belongs to an operator, or the nodes do not pass
-its gate, as behind NAT."""
+its firewall, as behind NAT."""
 
 
 class AgentFailed(Exception):
@@ -33,26 +33,28 @@ class LogOffer:
     password: str = field(default="", repr=False)
 
 
-class Gate(enum.Enum):
-    """What happens to the packet filter in front of a server; as in `agent.proto`."""
+class PortRule(enum.Enum):
+    """What happens to the packet filter in front of a server; `Assignment.Gate` in `agent.proto`."""
 
     OPEN = "open"
     KEEP = "keep"
     CLOSE = "close"
 
 
-def gate_of(server: Instance, running_for: timedelta | None, *, is_replaced: bool, is_failing_over: bool) -> Gate:
-    """Return the gate of a server: a replaced primary that restarts admits only nodes, until they fence it.
+def port_rule_of(
+    server: Instance, running_for: timedelta | None, *, is_replaced: bool, is_failing_over: bool
+) -> PortRule:
+    """Return the rule for a port: a replaced primary that restarts admits only nodes, until they fence it.
 
     Args:
         running_for: Age of its process; None = it has ended.
     """
     if running_for is None:
-        return Gate.CLOSE if is_replaced or is_failing_over else Gate.OPEN
+        return PortRule.CLOSE if is_replaced or is_failing_over else PortRule.OPEN
     binds_all = server.super_read_only or server.tx_read_only  # `read_only` exempts privileged accounts.
     is_fenced = server.reading.last_check_valid and server.read_only and binds_all and not server.takes_writes
     is_awaited = is_replaced and not is_fenced and running_for < _FENCED_WITHIN
-    return Gate.KEEP if is_failing_over or is_awaited else Gate.OPEN
+    return PortRule.KEEP if is_failing_over or is_awaited else PortRule.OPEN
 
 
 def search_start(replica: Instance, primary: Instance) -> BinlogPosition | None:

@@ -17,13 +17,13 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.durability import acknowledges, desired, enforced
+from services.recovery.core.cluster.record import Role
+from services.recovery.core.cluster.situation import instance_of, silence
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import WorkRefused
-from services.recovery.core.model.member import Role
 from services.recovery.core.model.planned_work import DrainedServer
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.planned_work.moves import (
+from services.recovery.core.procedures.planned_work.moves import (
     Change,
     CloseSessions,
     Copy,
@@ -33,11 +33,11 @@ from services.recovery.core.planned_work.moves import (
     Waiting,
     Workplace,
 )
-from services.recovery.core.planned_work.upgrades import login_warnings, require_logins
-from services.recovery.core.positions import executed, lag_of, received, without
+from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
 from services.recovery.core.procedures.switchover import plan_switchover
-from services.recovery.core.replicate_from import has_filters
-from services.recovery.core.situation import instance_of, silence
+from services.recovery.core.safety.durability import acknowledges, desired, enforced
+from services.recovery.core.servers.positions import executed, lag_of, received, without
+from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
@@ -106,7 +106,7 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
 
 def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
     """Return the effects of draining further servers."""
-    primary, leaving = place.primary, {*place.situation.policy.drained, *keys}
+    primary, leaving = place.primary, {*place.cluster.drained, *keys}
     if primary.group is not None:
         raise WorkRefused(
             f"{primary.key} belongs to a Galera cluster or a replication group, which moves roles by itself:"
@@ -139,7 +139,7 @@ def _entry(place: Workplace, server: Instance, leaving: Collection[InstanceKey],
 
 def _served_by(place: Workplace, server: Instance, leaving: Collection[InstanceKey]) -> list[Instance]:
     """Return the replicas in service that depend on a server other than the primary."""
-    excluded = {place.primary.key, *place.situation.policy.drained, *leaving}
+    excluded = {place.primary.key, *place.cluster.drained, *leaving}
     replicas = place.situation.snapshot.direct_replicas(server.key) if server.key != place.primary.key else ()
     return [replica for replica in replicas if replica.key not in excluded and replica.reading.last_check_valid]
 
@@ -155,7 +155,7 @@ def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Mov
     try:
         if attempt is not None and not attempt.state.promoted:
             raise WorkRefused(f"{entry.endpoint} stays the primary, because the switchover failed: {attempt.error}")
-        successor = _successor(place, place.situation.policy.drained, terms.successor)
+        successor = _successor(place, place.cluster.drained, terms.successor)
     except WorkRefused as refusal:
         return Store(place.work.without_drained(entry.endpoint), refusal=str(refusal))
     if attempt is not None or not entry.recovery_id:  # A failover may have returned the role.
@@ -165,8 +165,8 @@ def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Mov
 
 def _successor(place: Workplace, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:
     """Return the best replica that can replace the primary, and then keeps the durability without some servers."""
-    policy = replace(place.situation.policy, drained=frozenset(leaving))
-    situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, policy=policy, any_target=True)
+    cluster = place.cluster.with_drained(leaving)
+    situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster, any_target=True)
     staying = [replica.key for replica in situation.replicas if replica.key not in leaving]
     reasons = [] if staying else ["no replica would stay in service"]
     for successor in [place.server(named).key] if named else [None, *staying]:
@@ -191,11 +191,11 @@ def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceK
         needed = 0 if durability is Durability.ASYNC else needed
         if primary.key != place.primary.key:  # The switchover decides which replicas acknowledge.
             able = [replica for replica in replicas if replica.reading.last_check_valid and replica.replicating]
-        able = [replica for replica in able if not why_no_acknowledger(replica, primary, replicas, situation.policy)]
+        able = [replica for replica in able if not why_no_acknowledger(replica, primary, replicas, situation.cluster)]
     staying = sum(replica.key != primary.key and replica.key not in leaving for replica in able)
     if staying >= needed:
         return ""
-    drained = ", ".join(map(str, sorted(situation.policy.drained - {place.primary.key})))
+    drained = ", ".join(map(str, sorted(situation.cluster.drained - {place.primary.key})))
     scope = situation.snapshot.scope_argument(place.record.cluster_id)
     lowering = durability_command(scope, "async")
     remedy = f"undrain {drained} first" if drained else f"add a replica, or accept a possible loss with {lowering}"
@@ -210,9 +210,9 @@ def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiti
         if server.reading.last_check_valid:
             if not primary.writable:
                 yield Waiting(f"the primary {primary.key} takes no writes, so {server.key} may be needed")
-            if shortage := _shortage(place, primary, situation.policy.drained):
+            if shortage := _shortage(place, primary, situation.cluster.drained):
                 yield Waiting(f"{server.key} is needed: {shortage}")
-            is_listed = situation.policy.is_strict and server.key in situation.policy.acknowledgers
+            is_listed = situation.policy.is_strict and server.key in situation.cluster.acknowledgers
             if enforced(situation) and _is_reconciled(place, server) and (acknowledges(server) or is_listed):
                 yield Waiting(f"{server.key} still acknowledges commits")
         since = max(entry.begin_time, place.record.publish_time or entry.begin_time)
@@ -242,7 +242,7 @@ def _close(place: Workplace, entry: DrainedServer) -> Move | None:
 
 
 def _is_reconciled(place: Workplace, server: Instance) -> bool:
-    is_excluded = server.key in place.situation.policy.hands_off or (server.downtime and not server.downtime.is_drain)
+    is_excluded = server.key in place.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
     return place.is_reconciled and bool(server.sources) and not is_excluded
 
 
@@ -349,7 +349,7 @@ def unprotected(place: Workplace) -> Waiting | None:
     """Return a wait for a replica in service that is about to acknowledge commits, as one does that has returned."""
     for replica in place.situation.direct_replicas:
         goal = desired(place.situation, place.primary, replica)
-        is_due = goal is not None and goal.replica and replica.key not in place.situation.policy.drained
+        is_due = goal is not None and goal.replica and replica.key not in place.cluster.drained
         is_running = replica.reading.last_check_valid and replica.replicating
         if is_due and is_running and _is_reconciled(place, replica) and not acknowledges(replica):
             return Waiting(f"{replica.key} does not acknowledge commits yet")

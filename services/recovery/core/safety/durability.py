@@ -14,9 +14,9 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
 from services.recovery.core.candidates.worst_case import levelled, weaknesses
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.positions import by_position, executed, received, without
-from services.recovery.core.situation import Situation
+from services.recovery.core.servers.positions import by_position, executed, received, without
 from services.recovery.core.steps.operations import SetSemiSync
 from services.shared.registry.durability import (
     AFTER_SYNC,
@@ -46,14 +46,14 @@ def why_unsupported(situation: Situation) -> str:
     primary, policy = situation.primary, situation.policy
     if primary.group is not None:
         return f"{primary.key} belongs to a Galera cluster or a replication group, which confirms commits itself"
-    if policy.remembered.strict:
+    if situation.cluster.remembered.strict:
         return ""
     if primary.co_primary and not situation.steps_on(primary, StepKind.DEMOTE):  # A switchover gives it a channel.
         return f"{primary.key} is a co-primary: make the other one an ordinary replica"
-    if policy.is_strict and len(situation.cluster) == 1:
+    if policy.is_strict and len(situation.servers) == 1:
         return f"{primary.key} has no replica: add one"
     if policy.durability is not None and policy.is_strict:
-        others = (member for member in situation.cluster if member.key != primary.key)
+        others = (member for member in situation.servers if member.key != primary.key)
         return _why_none_acknowledges(situation, others)
     return ""
 
@@ -79,28 +79,30 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
         return ()
     untested = tuple(
         f"{server.key} runs MySQL {server.version}, with which only asynchronous replication is tested"
-        for server in situation.cluster
+        for server in situation.servers
         if () < server.version_numbers < (8, 0)
     )
     if not situation.policy.is_strict:
         return untested
     situation = levelled(situation)
     primary, replicas = situation.primary, situation.direct_replicas
-    policy = replace(
-        situation.policy,
-        loss_rule=LossRule.LOSSLESS,
-        remembered=DurabilityState(strict=True),
-        acknowledgers=frozenset(server.key for server in replicas if _should_acknowledge(situation, primary, server)),
+    acknowledgers = [str(server.key) for server in replicas if _should_acknowledge(situation, primary, server)]
+    record = situation.cluster.record
+    state = DurabilityState(strict=True, acknowledgers=acknowledgers, record_version=record.version if record else 0)
+    in_force = replace(
+        situation.cluster, policy=replace(situation.policy, loss_rule=LossRule.LOSSLESS), remembered=state
     )
-    cluster = replace(ReplicaSet.of(situation), policy=policy)
+    replica_set = replace(ReplicaSet.of(situation), cluster=in_force)
     # The reconciliation decides which replicas acknowledge, whatever they do now.
-    unset = [altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in cluster.replicas]
-    return (*untested, *(weakness.text for weakness in weaknesses(replace(cluster, replicas=unset))))
+    unset = [
+        altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in replica_set.replicas
+    ]
+    return (*untested, *(weakness.text for weakness in weaknesses(replace(replica_set, replicas=unset))))
 
 
 def _should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:
     siblings = situation.snapshot.direct_replicas(situation.failed)
-    return not why_no_acknowledger(replica, primary, siblings, situation.policy)
+    return not why_no_acknowledger(replica, primary, siblings, situation.cluster)
 
 
 def _why_none_acknowledges(situation: Situation, replicas: Iterable[Instance]) -> str:
@@ -145,29 +147,29 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
 
 def _is_spared(situation: Situation, primary: Instance, server: Instance) -> bool:
     """Return whether a server is drained, and enough others acknowledge. It does so again if commits need it."""
-    policy = situation.policy
-    if server.key not in policy.drained:
+    cluster = situation.cluster
+    if server.key not in cluster.drained:
         return False
-    others = (replica for replica in situation.cluster if replica.key not in (*policy.drained, primary.key))
+    others = (replica for replica in situation.servers if replica.key not in (*cluster.drained, primary.key))
     direct = (replica for replica in others if not {primary.key, situation.failed}.isdisjoint(replica.sources))
     count = sum(acknowledges(replica) and _should_acknowledge(situation, primary, replica) for replica in direct)
-    return count >= max(situation.primary.semi_sync.wait_for_replica_count or 1, policy.remembered.wait_count)
+    return count >= max(situation.primary.semi_sync.wait_for_replica_count or 1, cluster.remembered.wait_count)
 
 
 def _count_to_restore(situation: Situation) -> int:
     """Return the remembered wait count if a lower one is not the choice of an operator; otherwise 0."""
-    state = situation.policy.remembered
+    state = situation.cluster.remembered
     lacked_replicas = len(state.acknowledgers) < state.wait_count
     return state.wait_count if lacked_replicas or is_disturbed(situation, situation.primary) else 0
 
 
 def _as_remembered(situation: Situation, primary: Instance, server: Instance, *, direct: bool) -> SetSemiSync | None:
-    state = situation.policy.remembered
+    state = situation.cluster.remembered
     if not state.wait_count:
         return None
     if server.key == primary.key:
         return SetSemiSync(True, None, state.wait_count, state.timeout.ToTimedelta(), state.wait_point or None)
-    took_part = server.key in {*situation.policy.acknowledgers, key_from_proto(state.primary)}
+    took_part = server.key in {*situation.cluster.acknowledgers, key_from_proto(state.primary)}
     if not direct or not took_part or server.semi_sync.replica_enabled is None:
         return None
     return SetSemiSync(source=None if situation.snapshot.direct_replicas(server.key) else False, replica=True)
@@ -178,8 +180,8 @@ def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync,
 
     Only a reconciliation establishes that wait for the first time, because it checks that commits can complete.
     """
-    policy, settings = situation.policy, desired(situation, primary, primary)
-    return (settings,) if policy.is_strict and policy.remembered.strict and settings else ()
+    cluster, settings = situation.cluster, desired(situation, primary, primary)
+    return (settings,) if cluster.policy.is_strict and cluster.remembered.strict and settings else ()
 
 
 def acknowledges(replica: Instance) -> bool:
@@ -195,7 +197,7 @@ def awaited_servers(situation: Situation) -> list[Instance]:
         return []
     return [
         server
-        for server in situation.cluster
+        for server in situation.servers
         if server.key != primary.key and server.reading.last_check_valid and server.read_only
         if not (primary.key in server.sources and server.replicating)
         and _should_acknowledge(situation, primary, server)
@@ -204,13 +206,13 @@ def awaited_servers(situation: Situation) -> list[Instance]:
 
 def is_disturbed(situation: Situation, server: Instance) -> bool:
     """Return whether a server has restarted, or a recovery has changed its role, since the remembered state."""
-    has_restarted = server.started_after(situation.policy.remembered.read_time.ToDatetime(UTC))
-    return has_restarted or server.key in situation.policy.reassigned
+    has_restarted = server.started_after(situation.cluster.remembered.read_time.ToDatetime(UTC))
+    return has_restarted or server.key in situation.cluster.reassigned
 
 
 def is_confirmed_strict(situation: Situation) -> bool:
     """Return whether strict durability is set, and was seen in force on this primary."""
-    state = situation.policy.remembered
+    state = situation.cluster.remembered
     return situation.policy.is_strict and state.strict and key_from_proto(state.primary) == situation.failed
 
 
@@ -224,19 +226,19 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
     Args:
         situation: Without an open recovery, and with a primary that was read before its replicas.
     """
-    primary, policy, durability = situation.primary, situation.policy, enforced(situation)
+    primary, cluster, durability = situation.primary, situation.cluster, enforced(situation)
     state, waits = DurabilityState(), primary.semi_sync
-    state.CopyFrom(policy.remembered)
+    state.CopyFrom(cluster.remembered)
     replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
     listed = {key for key, replica in replicas.items() if may_acknowledge(replica)}
     count = (waits.wait_for_replica_count or 1) if waits.source_enabled else 0
     if durability is None:
         if count < state.wait_count and is_disturbed(situation, primary):
             return None  # Its wait is restored when it has enough replicas.
-        earlier = {*policy.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
-        listed |= (earlier - replicas.keys()) & {member.key for member in situation.cluster}
+        earlier = {*cluster.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
+        listed |= (earlier - replicas.keys()) & {member.key for member in situation.servers}
     elif durability.is_strict:
-        if why_not_in_force(durability, primary, situation.cluster) or not _is_replicated(situation):
+        if why_not_in_force(durability, primary, situation.servers) or not _is_replicated(situation):
             return None
         listed |= absent_acknowledgers(situation)
 
@@ -255,7 +257,7 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
         )
         state.channel.CopyFrom(channel_to_proto(kept))
 
-    has_changed = state != policy.remembered or policy.acknowledgers - {primary.key} != listed - {primary.key}
+    has_changed = state != cluster.remembered or cluster.acknowledgers - {primary.key} != listed - {primary.key}
     if has_changed or any(is_disturbed(situation, server) for server in (primary, *replicas.values())):
         state.read_time.FromDatetime(read_time)
         state.record_version = record_version
@@ -276,7 +278,9 @@ def absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
     The evidence is that reachable replicas account for all semi-synchronous connections of the primary.
     """
     primary, policy = situation.primary, situation.policy
-    absent = policy.acknowledgers - {member.key for member in situation.cluster if member.reading.last_check_valid}
+    absent = situation.cluster.acknowledgers - {
+        member.key for member in situation.servers if member.reading.last_check_valid
+    }
     if primary.semi_sync.clients != sum(map(acknowledges, situation.direct_replicas)):
         return set(absent)
     seen_times = {replica.key: replica.reading.last_seen_time for replica in situation.direct_replicas}

@@ -1,6 +1,6 @@
 """The packet filter in front of a server's port, for a supervisor that restarts a replaced primary writable.
 
-The rules contain the time at which they end, so a gate opens by itself if the agent dies or loses the leader:
+The rules contain the time at which they end, so a block ends by itself if the agent dies or loses the leader:
 
     table inet primacy_3306 { chain gate { type filter hook input priority -10
         ip saddr != NODE … tcp dport 3306 tcp flags & (syn | ack) == syn meta time < END reject with tcp reset } }
@@ -24,8 +24,8 @@ from pyroute2.nftables.expressions import genex, verdict
 from services.agent import netlink
 from services.shared.runtime.clock import boottime_ns
 
-CLOSED_NS: Final = 10 * 10**9
-"""How long a gate stays closed without a renewal: longer than an election."""
+BLOCKED_NS: Final = 10 * 10**9
+"""How long a port stays blocked without a renewal: longer than an election."""
 
 _NETFILTER, _NFTABLES, _BATCH_BEGIN, _BATCH_END = 12, 10, 16, 17  # linux/netfilter/nfnetlink.h
 _INET, _INPUT, _PRIORITY = 1, 1, -10
@@ -37,8 +37,8 @@ _SYN, _ACK = 0x02, 0x10
 _TCP_RESET, _TO_NETWORK_ORDER, _REGISTER = 1, 1, 1
 
 
-class Gate:
-    """The gate of one port. Methods raise `OSError` without nftables or `CAP_NET_ADMIN`."""
+class Firewall:
+    """The rules for one port. Methods raise `OSError` without nftables or `CAP_NET_ADMIN`."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -48,31 +48,31 @@ class Gate:
         self._start_ns = boottime_ns()
 
     @property
-    def is_closed(self) -> bool:
+    def is_blocked(self) -> bool:
         return boottime_ns() < self._end_ns
 
     @property
-    def may_be_closed(self) -> bool:
-        """Whether it is closed, or an earlier run of the agent may have closed it."""
-        return self.is_closed or boottime_ns() < self._start_ns + CLOSED_NS
+    def may_be_blocked(self) -> bool:
+        """Whether the port is blocked, or an earlier run of the agent may have blocked it."""
+        return self.is_blocked or boottime_ns() < self._start_ns + BLOCKED_NS
 
     def check(self) -> None:
-        """Raise the error that `close` would raise, and change nothing."""
+        """Raise the error that `block` would raise, and change nothing."""
         self._replace_rules(self._rule(4, (), 0), commit=False)
 
-    def close(self, admitted: Collection[IPv4Address | IPv6Address]) -> None:
+    def block(self, admitted: Collection[IPv4Address | IPv6Address]) -> None:
         """Refuse new connections, except those from some addresses. This also restores rules that were flushed."""
-        end_ns = boottime_ns() + CLOSED_NS
-        self._replace_rules(*(self._rule(version, admitted, time.time_ns() + CLOSED_NS) for version in _FAMILIES))
+        end_ns = boottime_ns() + BLOCKED_NS
+        self._replace_rules(*(self._rule(version, admitted, time.time_ns() + BLOCKED_NS) for version in _FAMILIES))
         self._end_ns = end_ns
 
-    def open(self) -> None:
+    def unblock(self) -> None:
         self._replace_rules()
-        self._end_ns, self._start_ns = 0, -CLOSED_NS
+        self._end_ns, self._start_ns = 0, -BLOCKED_NS
 
     def defer(self, destinations: Collection[IPv4Address | IPv6Address], duration_ns: int) -> None:
         """Drop new connections to some addresses of this host for a time; 0 ends that."""
-        end_time_ns, rules = time.time_ns() + min(duration_ns, CLOSED_NS), []
+        end_time_ns, rules = time.time_ns() + min(duration_ns, BLOCKED_NS), []
         for address in destinations if duration_ns else ():
             length = len(address.packed)  # The destination follows the source in both headers.
             destination = _load(_NETWORK_HEADER, _FAMILIES[address.version][1] + length, length)

@@ -1,4 +1,4 @@
-"""Keeps the verdict on health up to date; the rules are in `core/health`.
+"""Keeps the verdict on health up to date; the rules are in the other modules of this package.
 
 A cluster is assessed when its evidence changes, and in turns, because gates open and alarms begin without an event.
 An assessment is cheap. A rehearsal takes milliseconds, so rehearsals have a budget of CPU time and pause for failovers.
@@ -23,17 +23,17 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.standbys import standbys_of
-from services.recovery.core.health import readiness
-from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
-from services.recovery.core.health.group import GroupView, group_conditions, not_ready
-from services.recovery.core.health.lag_history import LagHistory, highest_lag
-from services.recovery.core.health.readiness import DryRun
-from services.recovery.core.health.routers import doubtful_routes, misrouted
-from services.recovery.core.health.story import ClusterFacts, story_of
-from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
+from services.recovery.health import readiness
+from services.recovery.health.agents import Reports, agent_problems, agents_summary
+from services.recovery.health.group import GroupView, group_conditions, not_ready
+from services.recovery.health.lag_history import LagHistory, highest_lag
+from services.recovery.health.readiness import DryRun
+from services.recovery.health.routers import doubtful_routes, misrouted
+from services.recovery.health.story import ClusterFacts, story_of
+from services.recovery.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
 from services.recovery.messages.convert import (
     pause_to_proto,
     planned_work_to_proto,
@@ -49,7 +49,8 @@ from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.convert import upstream_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.topology.snapshot import Cluster as DiscoveredCluster
+from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
 
@@ -233,7 +234,7 @@ class HealthMonitor:
             agents[topology.instances[key].cluster_id][key] = copy(report)
         return [dated(condition, self.fleet.conditions, now) for condition in conditions]
 
-    def _evidence(self, cluster: Cluster) -> object:
+    def _evidence(self, cluster: DiscoveredCluster) -> object:
         """Return a value that changes when a cluster must be assessed again."""
         state, cluster_id = self._state, cluster.cluster_id
         return (
@@ -249,10 +250,11 @@ class HealthMonitor:
             self._routes.get(cluster_id),
         )
 
-    def _assess(self, cluster: Cluster, topology: TopologySnapshot) -> pb.ClusterHealth:
-        state, shared, cluster_id, now = self._state, self._shared, cluster.cluster_id, self._now()
-        published, members = state.primaries.get(cluster_id), topology.members(cluster_id)
-        endpoint = published.endpoint if published else cluster.primary
+    def _assess(self, discovered: DiscoveredCluster, topology: TopologySnapshot) -> pb.ClusterHealth:
+        state, shared, cluster_id, now = self._state, self._shared, discovered.cluster_id, self._now()
+        cluster = self._app.node.policies.cluster(cluster_id, topology)
+        published, members = cluster.record, cluster.servers
+        endpoint = published.endpoint if published else discovered.primary
         primary = topology.at(endpoint) if endpoint else None
         policy = self._app.node.policies.policy(cluster_id, primary.key if primary else None)
         gates = self._app.gates_ahead(primary, Observation(shared.observers)) if primary else ()
@@ -275,14 +277,12 @@ class HealthMonitor:
             obstacles += tuple(
                 agent_problems(reports, primary.key, dry_run.plan.successor if dry_run and dry_run.plan else None)
             )
-        ready = readiness.failover_ready(
-            primary, members, policy, obstacles, dry_run, is_published=bool(published and primary)
-        )
+        ready = readiness.failover_ready(cluster, primary, policy, obstacles, dry_run)
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         analysed = [with_remedy(condition, self._remedies.get(cluster_id, {})) for condition in analysed]
-        name = state.lasting_alias(cluster_id, cluster.alias) or cluster_id
+        name = state.lasting_alias(cluster_id, discovered.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")
         if published:
@@ -307,7 +307,7 @@ class HealthMonitor:
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
-        facts = ClusterFacts(published, members, policy, history, self._held.get(cluster_id, ()), now)
+        facts = ClusterFacts(cluster, policy, history, self._held.get(cluster_id, ()), now)
         health.story.CopyFrom(story_of(health, facts))
         return health
 

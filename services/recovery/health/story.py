@@ -15,15 +15,16 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.healing import lost_nothing
-from services.recovery.core.health.readiness import RECOVERY_BLOCKED
-from services.recovery.core.health.verdict import PENDING_FOR
-from services.recovery.core.model.finding import BlockedFinding, PublishedPrimary
-from services.recovery.core.model.member import Role
+from services.recovery.core.cluster.record import Role
+from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.safety.loss import with_actual_loss
+from services.recovery.health.readiness import RECOVERY_BLOCKED
+from services.recovery.health.verdict import PENDING_FOR
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -54,13 +55,12 @@ class ClusterFacts:
     """What the story needs besides the verdict.
 
     Attributes:
-        record: None: the cluster is not published.
+        policy: That of its primary, which may differ from that of the cluster.
         history: Its recoveries in the journal, oldest first.
         blocked: The recoveries that writes or a failover depend on, and that wait for an operator or a gate.
     """
 
-    record: PublishedPrimary | None
-    servers: Sequence[Instance]
+    cluster: Cluster
     policy: Policy
     history: Sequence[Recovery]
     blocked: Sequence[BlockedFinding]
@@ -69,7 +69,7 @@ class ClusterFacts:
     @property
     def promotion(self) -> Recovery | None:
         """The recovery that has published the primary, once it has ended."""
-        recovery_id = self.record.recovery_id if self.record else ""
+        recovery_id = self.cluster.record.recovery_id if self.cluster.record else ""
         ended = (recovery for recovery in self.history if recovery.end_time)
         return next((recovery for recovery in ended if recovery.recovery_id == recovery_id), None)
 
@@ -79,21 +79,21 @@ class ClusterFacts:
 
     def down(self, endpoint: str) -> Instance | None:
         """Return the server at `host:port` if it used to respond, and no longer does."""
-        failed = (server for server in self.servers if not server.reading.last_check_valid)
+        failed = (server for server in self.cluster.servers if not server.reading.last_check_valid)
         down = (server for server in failed if server.reading.failure_kind in _DOWN and server.reading.last_seen_time)
         return next((server for server in down if str(server.key) == endpoint), None)
 
     def is_replaced(self, endpoint: str) -> bool:
         """Return whether the last promotion has replaced a server, which has not been fenced since."""
         promotion = self.promotion
-        if self.record is None or promotion is None or str(promotion.failed) != endpoint:
+        if self.cluster.record is None or promotion is None or str(promotion.failed) != endpoint:
             return False
-        member = self.record.member(promotion.failed_server_uuid)
+        member = self.cluster.record.member(promotion.failed_server_uuid)
         return member is not None and member.role is Role.DEPOSED
 
     def rejoin_error(self, endpoint: str) -> str:
         """Return why the last rejoin of a server has failed, if it is still to rejoin; else empty."""
-        members = self.record.members if self.record else ()
+        members = self.cluster.record.members if self.cluster.record else ()
         if not any(str(member.endpoint) == endpoint and member.role in (Role.FENCED, Role.LEFT) for member in members):
             return ""
         ended = [recovery for recovery in self.history if str(recovery.failed) == endpoint and recovery.end_time]
@@ -102,7 +102,7 @@ class ClusterFacts:
 
     def name(self, server: InstanceKey) -> str:
         """Return the host of a server, with its port only if that host has several."""
-        is_shared = any(other.key.host == server.host and other.key != server for other in self.servers)
+        is_shared = any(other.key.host == server.host and other.key != server for other in self.cluster.servers)
         return str(server) if is_shared else server.host
 
     def name_and_site(self, server: Instance) -> str:
@@ -132,7 +132,7 @@ def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
     outage = _outage(health, causes, facts)
     waits = [_Statement("primacy waits", wait.reason, actions_of(wait.unblocks)) for wait in facts.blocked]
     if outage is None:
-        where = f" on {facts.name(facts.record.endpoint)}" if facts.record and not promotion else ""
+        where = f" on {facts.name(facts.cluster.record.endpoint)}" if facts.cluster.record and not promotion else ""
         problems = _problems(causes, facts)
         damage = [problem for problem in problems if problem.meaning == _MEANINGS[Condition.TYPE_CONSISTENT]]
         others = [problem for problem in problems if problem not in damage]
@@ -231,7 +231,9 @@ def _loss_of(promotion: Recovery, history: Sequence[Recovery]) -> Loss:
 
 def _loss_text(promotion: Recovery, facts: ClusterFacts) -> str:
     loss = _loss_of(promotion, facts.history)
-    if not loss.gtid_set and any(server.errant_gtid_set for server in facts.servers if server.key == promotion.failed):
+    if not loss.gtid_set and any(
+        server.errant_gtid_set for server in facts.cluster.servers if server.key == promotion.failed
+    ):
         return f"but {facts.name(promotion.failed)} has writes that the primary lacks"
     if loss.state is LossState.PROVEN_NONE:
         return "nothing lost"
@@ -286,7 +288,7 @@ def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Stateme
 def _accepted(cause: Condition, facts: ClusterFacts) -> _Statement:
     if cause.type != Condition.TYPE_FAILOVER_READY:
         return _Statement("Accepted", cause.accepted)
-    if facts.policy.mode is Mode.ACT and facts.record is not None and facts.record.planned_work.drained:
+    if facts.policy.mode is Mode.ACT and facts.cluster.drained:
         return _Statement(_MEANINGS[cause.type], f"{cause.evidence} (accepted: {cause.accepted})")
     return _Statement("No automatic failover", cause.accepted)
 
@@ -321,7 +323,7 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Statement:
     if _loss_of(promotion, facts.history).state is not LossState.PROVEN_NONE:
         remedy = cause.remedy if cause.reason == "server-down" else f"start mysqld at {server.key} with its data"
         return _Statement(meaning, f"{text}. Keep its data: it may have the last writes", actions_of(remedy))
-    is_paused = facts.record is not None and facts.record.is_paused(facts.now)
+    is_paused = facts.cluster.is_paused(facts.now)
     if not policy.rejoin_automatically or policy.mode is not Mode.ACT or is_paused:
         return _Statement(meaning, text, [f"start mysqld at {server.key}; then `primacy rejoin {server.key}`"])
     # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.

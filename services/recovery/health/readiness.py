@@ -13,10 +13,10 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.registry_gates import Closed
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.health.group import not_ready
-from services.recovery.core.health.verdict import condition_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
@@ -24,7 +24,8 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.situation import Situation
+from services.recovery.health.group import not_ready
+from services.recovery.health.verdict import condition_of
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -89,9 +90,9 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
         earlier: The last rehearsal, if only times and positions have changed since.
     """
     # A real failover reads the servers again, so the age of readings must not count here; `Monitored` reports it.
-    renewed = [with_age(server, outdated=False) for server in situation.cluster if server.reading.outdated]
+    renewed = [with_age(server, outdated=False) for server in situation.servers if server.reading.outdated]
     if renewed:
-        situation = replace(situation, snapshot=situation.snapshot.with_instances(renewed))
+        situation = situation.with_readings(renewed)
     situation = levelled(situation)
     reading, primary = situation.primary.reading, situation.failed
     now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
@@ -111,15 +112,18 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
 
 
 def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, known: WorstCases | None) -> WorstCases:
-    cluster = ReplicaSet.of(situation)
+    replica_set = ReplicaSet.of(situation)
     inputs = (
-        (crash.successor, crash.lost_replicas, crash.loss.state, cluster.failed.semi_sync.clients),
+        (crash.successor, crash.lost_replicas, crash.loss.state, replica_set.failed.semi_sync.clients),
         {candidate.instance: candidate.refusal for candidate in crash.candidates},
-        [(replica.purged_gtid_set, replica.fails_writes, cluster.is_slow(replica)) for replica in cluster.replicas],
+        [
+            (replica.purged_gtid_set, replica.fails_writes, replica_set.is_slow(replica))
+            for replica in replica_set.replicas
+        ],
     )
     if known is not None and known.inputs == inputs:
         return known
-    harms = weaknesses(cluster) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
+    harms = weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
     return WorstCases(inputs, harms, _silence_problem(situation, side_effects))
 
 
@@ -154,21 +158,16 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
 
 
 def failover_ready(
-    primary: Instance | None,
-    members: Sequence[Instance],
-    policy: Policy,
-    obstacles: Iterable[Condition],
-    dry_run: DryRun | None,
-    *,
-    is_published: bool,
+    cluster: Cluster, primary: Instance | None, policy: Policy, obstacles: Iterable[Condition], dry_run: DryRun | None
 ) -> Condition:
     """Return the condition of a cluster.
 
     Args:
+        policy: That of the primary.
         obstacles: The problems that a dry run cannot find: gates, logins, and those of the group.
         dry_run: None: there is no valid one.
     """
-    problems, proof = list(obstacles), ""
+    members, problems, proof = cluster.servers, list(obstacles), ""
     accepted = _acceptance(primary, policy)
     if primary is not None and is_group_member(primary):
         proof = "its Galera cluster or replication group replaces a failed member by itself"
@@ -176,7 +175,7 @@ def failover_ready(
     elif len(members) == 1:
         problems = [not_ready("no-replica", f"{members[0].key} has no replica", "add a replica", members[0].key)]
         accepted = accepted or "it is a lone server"
-    elif not is_published:
+    elif cluster.record is None or primary is None:
         problems.append(_NOT_PUBLISHED)
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
         problems.append((dry_run and dry_run.refusal) or _NOT_REHEARSED)

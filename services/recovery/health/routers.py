@@ -13,7 +13,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
-from services.recovery.core.health.verdict import problem
+from services.recovery.health.verdict import problem
 from services.shared.topology.key import InstanceKey
 
 ROUTER_FAILING: Final = "router-failing"

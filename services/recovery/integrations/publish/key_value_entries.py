@@ -30,7 +30,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.cluster.record import ClusterRecord
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
@@ -127,7 +127,7 @@ class Announcement:
 
 
 def announcements(
-    primaries: Mapping[str, PublishedPrimary], clusters: Mapping[str, Cluster]
+    primaries: Mapping[str, ClusterRecord], clusters: Mapping[str, Cluster]
 ) -> tuple[dict[str, Announcement], dict[str, str]]:
     """Return the expected entries by alias; and the reasons why clusters cannot be published, by cluster ID.
 
@@ -159,7 +159,7 @@ def announcements(
     return by_alias, problems
 
 
-def _aliases(primary: PublishedPrimary, cluster: Cluster | None) -> tuple[str, ...]:
+def _aliases(primary: ClusterRecord, cluster: Cluster | None) -> tuple[str, ...]:
     """Return the current alias of a cluster, then its former ones and its subclusters, without duplicates.
 
     An alias that is the endpoint of a server changes with the primary, so clients cannot use it: the directory's is
@@ -171,7 +171,7 @@ def _aliases(primary: PublishedPrimary, cluster: Cluster | None) -> tuple[str, .
     return tuple(dict.fromkeys((present, primary.alias, *cluster.former_aliases, *primary.subclusters)))
 
 
-def _announcement(alias: str, primary: PublishedPrimary) -> Announcement:
+def _announcement(alias: str, primary: ClusterRecord) -> Announcement:
     return Announcement(alias, primary.cluster_id, primary.endpoint, primary.epoch, primary.log_index)
 
 

@@ -1,4 +1,4 @@
-"""The input of a plan: the topology, the failed instance, and the request or policy. Pure.
+"""The input of a plan: a cluster, and what one recovery was asked for and has learned. Pure.
 
 If the direct replicas of a failed primary died with it, the nearest servers below them that answer take their place:
 the surviving descendants. They have what their dead source had sent them; no other surviving server has more. Only
@@ -14,16 +14,16 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from services.recovery.core.model.member import Member
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.positions import executed, has_own_transactions, held, received, without
+from services.recovery.core.servers.positions import executed, has_own_transactions, held, received, without
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.core.steps.operations import apply_all
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.gtid import GtidSet
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -73,7 +73,7 @@ def sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[Instanc
     return tuple(sources)
 
 
-def as_its_own(descendant: Instance, failed: InstanceKey) -> Instance:
+def as_direct_replica(descendant: Instance, failed: InstanceKey) -> Instance:
     """Return a surviving descendant as if it were a direct replica of the failed primary, for the comparison."""
     return replace(descendant, channels=tuple(channel.from_source(failed) for channel in descendant.channels))
 
@@ -86,11 +86,11 @@ def unreadable(instance: Instance, error: str) -> Instance:
 _ABSENT: Final = "another server has its address, or it has lost its data"
 
 
-def absent(stranger: Instance, server_uuid: str) -> Instance:
+def absent(other_server: Instance, server_uuid: str) -> Instance:
     """Return a primary that has ended and was never read, in place of the server that responds at its address."""
     reading = Reading(error=_ABSENT, error_number=errno.ECONNREFUSED)
     return replace(
-        stranger,
+        other_server,
         server_uuid=server_uuid,
         reading=reading,
         read_only=None,
@@ -134,9 +134,7 @@ class Situation:
         maybe_promoted: Servers whose promotion by this recovery has no known result.
         made_writable: Running servers that others have made writable during this recovery.
         steps: The steps of this recovery so far.
-        former_primaries: Members that must not take writes, by their roles; None: the cluster has no record.
-        failed_uuid: Server UUID of the member that the record has at the address of `failed`; empty = none.
-        recorded_position: GTID set that the record says this member has had; empty = none.
+        registered_uuid: Server UUID of `failed` in the journal; None: no recovery has begun, so the record has it.
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
@@ -147,10 +145,9 @@ class Situation:
         between: Dead replicas of the failed primary whose own replicas are candidates; None: as in the snapshot.
     """
 
-    snapshot: TopologySnapshot
+    cluster: Cluster
     failed: InstanceKey
     now: datetime
-    policy: PlanningPolicy = DEFAULT_POLICY
     kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY
     target: InstanceKey | None = None
     any_target: bool = False
@@ -163,9 +160,7 @@ class Situation:
     maybe_promoted: frozenset[InstanceKey] = frozenset()
     made_writable: frozenset[InstanceKey] = frozenset()
     steps: tuple[Step, ...] = ()
-    former_primaries: frozenset[InstanceKey] | None = None
-    failed_uuid: str = ""
-    recorded_position: str = ""
+    registered_uuid: str | None = None
     excluded: Mapping[InstanceKey, str] = field(default_factory=dict)
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
     passed_over: frozenset[InstanceKey] = frozenset()
@@ -175,9 +170,27 @@ class Situation:
     catch_up_timeout: timedelta = timedelta(seconds=10)
     between: frozenset[InstanceKey] | None = None
 
-    def about(self, member: Member | None) -> Situation:
-        """Return the situation with what the record says of the member at the address of `failed`, if there is one."""
-        return replace(self, failed_uuid=member.server_uuid, recorded_position=member.had) if member else self
+    @property
+    def snapshot(self) -> TopologySnapshot:
+        return self.cluster.snapshot
+
+    @property
+    def policy(self) -> Policy:
+        return self.cluster.policy
+
+    def with_readings(self, readings: Iterable[Instance]) -> Situation:
+        return replace(self, cluster=self.cluster.with_readings(readings))
+
+    def with_policy(self, policy: Policy) -> Situation:
+        return replace(self, cluster=replace(self.cluster, policy=policy))
+
+    @property
+    def failed_uuid(self) -> str:
+        """The UUID of the failed server, which may no longer be the one at its address; empty = not known."""
+        if self.registered_uuid is not None:
+            return self.registered_uuid
+        record = self.cluster.record_at(self.failed)
+        return "" if record is None else record.server_uuid
 
     @property
     def primary(self) -> Instance:
@@ -227,8 +240,8 @@ class Situation:
         return self.failed in self.ended or self.primary.reading.error_number == errno.ECONNREFUSED
 
     @property
-    def cluster(self) -> tuple[Instance, ...]:
-        """All members of the cluster as last read, by endpoint, whatever has happened to their channels."""
+    def servers(self) -> tuple[Instance, ...]:
+        """All servers of the cluster as last read, by endpoint, whatever has happened to their channels."""
         cluster_id = self.cluster_id
         members = self.snapshot.members(cluster_id) if cluster_id else self.snapshot.direct_replicas(self.failed)
         by_key = {member.key: member for member in (*members, self.primary)}
@@ -236,13 +249,13 @@ class Situation:
 
     def without_imports(self, transactions: GtidSet) -> GtidSet:
         """Return the transactions that exist only in the cluster: a primary gets imported ones from its upstream."""
-        if not (self.policy.upstreams or self.primary.upstreams):
+        if not (self.cluster.upstreams or self.primary.upstreams):
             return transactions
-        return written_by((*self.cluster, replace(self.primary, server_uuid=self.failed_uuid)), transactions)
+        return written_by((*self.servers, replace(self.primary, server_uuid=self.failed_uuid)), transactions)
 
     def as_writer(self, server: Instance) -> Instance:
         """Return a server as if it had executed no imported transactions."""
-        has = executed(server) if self.policy.upstreams or self.primary.upstreams else None
+        has = executed(server) if self.cluster.upstreams or self.primary.upstreams else None
         return server if has is None else replace(server, executed_gtid_set=str(self.without_imports(has)))
 
     def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
@@ -265,20 +278,21 @@ class Situation:
 
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:
-        return tuple(map(self._as_it_counts, self.snapshot.direct_replicas(self.failed)))
+        return tuple(map(self._unreadable_if_excluded, self.snapshot.direct_replicas(self.failed)))
 
     @property
-    def members(self) -> tuple[Instance, ...]:
+    def candidates(self) -> tuple[Instance, ...]:
         """The possible candidates, as read: its direct replicas, and surviving descendants that are needed."""
         between = self._between
         descendants = descendants_below(self.snapshot, between) if between else ()
-        return (*self.direct_replicas, *map(self._as_it_counts, descendants))
+        return (*self.direct_replicas, *map(self._unreadable_if_excluded, descendants))
 
     @property
     def replicas(self) -> tuple[Instance, ...]:
         """The same servers, each as if it were a direct replica of the failed instance."""
         return tuple(
-            member if self.failed in member.sources else as_its_own(member, self.failed) for member in self.members
+            server if self.failed in server.sources else as_direct_replica(server, self.failed)
+            for server in self.candidates
         )
 
     @property
@@ -299,15 +313,15 @@ class Situation:
     def _is_ahead(self, descendant: Instance, replicas: Iterable[Instance]) -> bool:
         """Return whether a server has transactions of the primary that none of these replicas has."""
         more = held(
-            as_its_own(descendant, self.failed),
+            as_direct_replica(descendant, self.failed),
             self.primary,
-            (member.server_uuid for member in self.cluster if member.key != self.failed),
+            (member.server_uuid for member in self.servers if member.key != self.failed),
         ).replicated
         for replica in replicas:
             more = more and without(more, received(replica, self.failed))
         return bool(more) and descendant.key != self.failed
 
-    def _as_it_counts(self, replica: Instance) -> Instance:
+    def _unreadable_if_excluded(self, replica: Instance) -> Instance:
         # A replica that is certainly still read-only can feed and follow another candidate.
         is_intact = replica.reading.last_check_valid and replica.read_only and replica.key not in self.maybe_promoted
         if replica.key in self.excluded and (not is_intact or replica.key == self.target):

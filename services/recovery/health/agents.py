@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.agents import verification_of, why_cannot_fetch
-from services.recovery.core.health.group import not_ready
-from services.recovery.core.health.verdict import problem
+from services.recovery.core.servers.agents import verification_of, why_cannot_fetch
+from services.recovery.health.group import not_ready
+from services.recovery.health.verdict import problem
 from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

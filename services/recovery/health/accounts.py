@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.health.group import not_ready
-from services.recovery.core.replicate_from import configured_delay
+from services.recovery.core.servers.replicate_from import configured_delay
+from services.recovery.health.group import not_ready
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.instance import Instance, PromotionRule

@@ -13,8 +13,8 @@ from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.extra_transactions import would_skip
+from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
@@ -51,7 +51,7 @@ def configured_delay(instance: Instance) -> timedelta:
     return max((channel.sql_delay for channel in instance.channels), default=timedelta())
 
 
-def _objections(replica: Instance, source: Instance, policy: PlanningPolicy, promoted: bool) -> Iterator[str]:
+def _objections(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
     if replica.key == source.key:
         yield "it is the same instance"
     if not source.log_bin:
@@ -76,7 +76,7 @@ def _objections(replica: Instance, source: Instance, policy: PlanningPolicy, pro
 
 
 def why_not_replicate_from(
-    replica: Instance, source: Instance, policy: PlanningPolicy = DEFAULT_POLICY, *, promoted: bool = False
+    replica: Instance, source: Instance, policy: Policy = DEFAULT_POLICY, *, promoted: bool = False
 ) -> str:
     """Return why a replica may not replicate from a source; empty if it may.
 
@@ -92,7 +92,7 @@ def why_out_of_order(
     """Return why a server would skip transactions of a source, with the remedy; empty if it would not.
 
     Args:
-        inherited: See `PublishedPrimary.inherited` and `would_skip`.
+        inherited: See `ClusterRecord.inherited` and `would_skip`.
     """
     for endpoint, promoted_state in inherited.items():
         if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):

@@ -17,10 +17,9 @@ from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
-from services.recovery.core.cluster.registry_gates import moment
-from services.recovery.core.health.routers import uninformed_routers
-from services.recovery.core.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
-from services.shared.registry.items import Registry, author
+from services.recovery.health.routers import uninformed_routers
+from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
+from services.shared.registry.items import Registry, author, moment
 
 STALE_AFTER: Final = timedelta(seconds=15)
 """Three poll periods: if the newest reading of all servers is older, discovery has stopped probing."""

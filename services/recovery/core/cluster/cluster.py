@@ -1,0 +1,236 @@
+"""A cluster as one value: its record, the readings of its servers, and its policy. Pure.
+
+Identity is the data, not the address. A member is found by its server UUID; if another server responds at its address,
+the member is absent. A reading counts only if it began after the member was last changed.
+
+A value is built for each decision and each plan, so everything that follows from its fields is derived on first use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from functools import cached_property
+
+from primacy.consensus.v1.registry_pb2 import DurabilityState
+
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.record import REPLACED, ClusterRecord, EffectKind, MemberRecord, Role
+from services.shared.registry.policy import DEFAULT_POLICY, Policy
+from services.shared.topology.channel import Upstream
+from services.shared.topology.convert import key_from_proto
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+
+@dataclass(frozen=True)  # No slots: derived values are stored in `__dict__`.
+class Cluster:
+    """What a node knows about one cluster.
+
+    Attributes:
+        record: None: the cluster is not published.
+        snapshot: The readings. It has the whole fleet, because a server may have a source in another cluster.
+        hands_off: Servers that must not be changed, and so are never promoted, with the reason.
+        remembered: The state of its durability in the registry; empty = none.
+        changed_times: When each server was last changed by a procedure, or got another role, by this node's clock.
+        chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
+    """
+
+    cluster_id: str = ""
+    record: ClusterRecord | None = None
+    snapshot: TopologySnapshot = field(default_factory=TopologySnapshot)
+    policy: Policy = DEFAULT_POLICY
+    hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
+    remembered: DurabilityState = field(default_factory=DurabilityState)
+    changed_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
+    chosen_standby: str = ""
+    adopted: InstanceKey | None = None
+    leaving: frozenset[InstanceKey] = frozenset()
+
+    # The members.
+
+    @cached_property
+    def members(self) -> tuple[Member, ...]:
+        """The servers in the record, each with its reading."""
+        return tuple(map(self.member_of, self._records))
+
+    @property
+    def primary(self) -> Member | None:
+        """The member with the role of the primary; None: the cluster has no record."""
+        return next((member for member in self.members if member.role is Role.PRIMARY), None)
+
+    @cached_property
+    def servers(self) -> tuple[Instance, ...]:
+        """The servers that discovery finds in the cluster, by endpoint, whether the record has them or not."""
+        return self.snapshot.members(self.cluster_id)
+
+    def member_at(self, key: InstanceKey) -> Member | None:
+        """Return the member that responds at an endpoint, else the one that is recorded there; the primary first."""
+        record = self.record_at(key)
+        return None if record is None else self.member_of(record)
+
+    def record_at(self, key: InstanceKey) -> MemberRecord | None:
+        """Return the record of `member_at`, without the search for its reading."""
+        return None if self.record is None else self.record.member_at(self.snapshot, key)
+
+    def role_of(self, key: InstanceKey) -> Role | None:
+        record = self.record_at(key)
+        return None if record is None else record.role
+
+    def member_of(self, record: MemberRecord) -> Member:
+        """Return a member with its reading. Only the primary must be at its recorded address."""
+        snapshot, at_address = self.snapshot, self.snapshot.at(record.endpoint)
+        key = at_address.key if at_address is not None else record.endpoint
+        instance = at_address if at_address is not None and at_address.server_uuid in ("", record.server_uuid) else None
+        if record.role is not Role.PRIMARY and not (instance is not None and instance.reading.last_check_valid):
+            elsewhere = (snapshot.instances[other] for other in sorted(snapshot.with_uuid(record.server_uuid)))
+            instance = next((other for other in elsewhere if other.reading.last_check_valid), instance)
+        if record.role is not Role.PRIMARY and instance is not None and instance.sources:
+            instance = instance if instance.cluster_id == self.cluster_id else None  # It follows another cluster.
+        if instance is not None:
+            return Member(record, instance.key, instance, instance if self.is_current(instance) else None)
+        if at_address is not None and at_address.server_uuid != record.server_uuid and self.is_current(at_address):
+            return Member(record, key, None, None, other_server=at_address)
+        return Member(record, key, None, None)
+
+    def is_current(self, instance: Instance) -> bool:
+        """Return whether a server responds, and was read after its last change."""
+        reading, changed_time = instance.reading, self.changed_times.get(instance.key)
+        if not reading.last_check_valid or changed_time is None or reading.last_seen_time is None:
+            return reading.last_check_valid
+        return reading.last_seen_time - (reading.latency or timedelta()) >= changed_time
+
+    @property
+    def _records(self) -> tuple[MemberRecord, ...]:
+        return () if self.record is None else self.record.members
+
+    # The record, by address.
+
+    def addresses_of(self, *roles: Role) -> list[InstanceKey]:
+        """Return where the record has members with these roles, whichever servers respond there."""
+        return [self.snapshot.known_as(record.endpoint) for record in self._records if record.role in roles]
+
+    @cached_property
+    def replaced(self) -> frozenset[InstanceKey]:
+        """The servers that must not take writes, by their roles."""
+        return frozenset(self.addresses_of(*REPLACED))
+
+    @cached_property
+    def copying(self) -> frozenset[InstanceKey]:
+        """The servers whose copy was not completed, or differs from its donor."""
+        return frozenset(self.addresses_of(Role.COPYING))
+
+    @cached_property
+    def drained(self) -> frozenset[InstanceKey]:
+        """The servers that are out of service."""
+        drains = () if self.record is None else self.record.planned_work.drained
+        return self.leaving.union(self.snapshot.known_as(drain.endpoint) for drain in drains)
+
+    def recorded_position(self, key: InstanceKey) -> str:
+        """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""
+        return self._primary_positions.get(key, "")
+
+    @cached_property
+    def _primary_positions(self) -> Mapping[InstanceKey, str]:
+        primaries = (record for record in self._records if record.role is Role.PRIMARY)
+        return {self.snapshot.known_as(record.endpoint): record.position for record in primaries}
+
+    @cached_property
+    def inherited(self) -> Mapping[InstanceKey, str]:
+        """See `ClusterRecord.inherited`."""
+        return {} if self.record is None else self.record.inherited
+
+    @property
+    def upstreams(self) -> tuple[Upstream, ...]:
+        return () if self.record is None else self.record.upstreams
+
+    @property
+    def partner(self) -> str:
+        """The server UUID of the declared co-primary; empty = none."""
+        return "" if self.record is None else self.record.partner
+
+    def is_paused(self, now: datetime) -> bool:
+        return self.record is not None and self.record.is_paused(now)
+
+    # Standbys, and servers that are never promoted.
+
+    @cached_property
+    def subclusters(self) -> Mapping[InstanceKey, str]:
+        """The subcluster of each member; empty: the cluster has no standby."""
+        parts = (record for record in self._records if record.subcluster)
+        names = {self.snapshot.known_as(record.endpoint): record.subcluster for record in parts}
+        return names if self.adopted is None else {**names, self.adopted: self.active_subcluster}
+
+    @cached_property
+    def active_subcluster(self) -> str:
+        """The only subcluster whose members may be promoted."""
+        return self.chosen_standby or ("" if self.record is None else self.record.active_subcluster)
+
+    def standby_of(self, key: InstanceKey | None) -> str:
+        """Return the standby that a server belongs to; empty = none."""
+        name = "" if key is None else self.subclusters.get(key, "")
+        return "" if name == self.active_subcluster else name
+
+    def banned(self, instance: Instance) -> str:
+        """Return why a server is never promoted; empty if it may be."""
+        if instance.key in self.hands_off:
+            return self.hands_off[instance.key]
+        if instance.key in self.copying:
+            return "a copy to it was not completed"
+        if standby := self.standby_of(instance.key):
+            return f"it belongs to {standby}, not to {self.active_subcluster}"
+        if instance.promotion_rule is PromotionRule.MUST_NOT:
+            return "its promotion rule is must-not"
+        item = self.policy.ignores(instance.key)
+        return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
+
+    # Durability: what the registry remembers, and what recoveries have done since.
+
+    @cached_property
+    def acknowledgers(self) -> frozenset[InstanceKey]:
+        """The servers that may acknowledge commits. An intent is replicated before its step, so none is missing."""
+        listed = (*map(key_from_proto, self.remembered.acknowledgers), *self._effect_times(EffectKind.ACKNOWLEDGES))
+        return frozenset(map(self.snapshot.known_as, listed))
+
+    @cached_property
+    def reassigned(self) -> frozenset[InstanceKey]:
+        """The servers that were promoted or attached since the remembered state."""
+        return frozenset(self._effect_times(EffectKind.REASSIGNED))
+
+    @cached_property
+    def waits_in_doubt(self) -> Mapping[InstanceKey, datetime]:
+        """When a fence since the remembered state may have ended the wait of a server for acknowledgements."""
+        return self._effect_times(EffectKind.WAIT_IN_DOUBT)
+
+    def _effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
+        if self.record is None or not (self.remembered.cluster_id or self.policy.durability):
+            return {}
+        later = (effect for effect in self.record.effects if effect.version > self.remembered.record_version)
+        return {effect.endpoint: effect.write_time for effect in later if effect.kind is kind}
+
+    # The same cluster with newer readings, or as a plan assumes it.
+
+    def with_readings(self, readings: Iterable[Instance]) -> Cluster:
+        return replace(self, snapshot=self.snapshot.with_instances(readings))
+
+    def with_drained(self, leaving: Collection[InstanceKey]) -> Cluster:
+        """Return the cluster as if these servers were drained too."""
+        return replace(self, leaving=frozenset(leaving))
+
+    def within_subcluster_of(self, key: InstanceKey) -> Cluster:
+        """Return the cluster for a choice among the members of the subcluster of a server."""
+        return replace(self, chosen_standby=standby) if (standby := self.standby_of(key)) else self
+
+    def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> Cluster:
+        """Return the cluster for the promotion of a server that an operator has named, or has promoted by hand.
+
+        Only this lifts the ban on a standby, and with it the limits on the site. An automatic recovery merely adopts
+        the server, so it may promote no other member of the standby instead.
+        """
+        if successor is None or not self.standby_of(successor):
+            return self
+        policy = replace(self.policy, prevent_cross_data_center=False, prevent_cross_region=False)
+        anywhere = replace(self, policy=policy)
+        return replace(anywhere, adopted=successor) if automatic else anywhere.within_subcluster_of(successor)

@@ -1,0 +1,192 @@
+"""How a procedure changes the record of its cluster. Pure.
+
+Each function returns notes that are written in the same log entry as their cause. A role is therefore stored before the
+statement that needs it is sent, and stays when the journal has long evicted the recovery.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from services.recovery.core.cluster.record import REPLACED, ClusterRecord, MemberRecord, Role
+from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.procedures.run import Run
+from services.recovery.core.steps.catalogue import command_class
+from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
+"""The next try of a procedure that an operator has cancelled."""
+_PAUSES: Final = {
+    RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
+    RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
+    RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
+    RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
+}
+"""The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
+_PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
+_ONLY_REQUESTED: Final = (
+    RecoveryKind.SWITCHOVER,
+    RecoveryKind.FORCED_FAILOVER,
+    RecoveryKind.FORCED_TAKEOVER,
+    RecoveryKind.TOPOLOGY_CHANGE,
+)
+
+
+def unread_identity(endpoint: InstanceKey) -> str:
+    """Return what stands for the UUID of a primary that was replaced without ever being read."""
+    return str(uuid.uuid5(uuid.NAMESPACE_DNS, str(endpoint)))
+
+
+def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
+    known = record.member(server.server_uuid) if record is not None else None
+    return known or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
+
+
+def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
+    """Return the roles that follow from steps, by the record when this leader began the recovery."""
+    before, notes = run.cluster.record, []
+    for step in steps if before is not None else ():
+        member = _member(before, run.server(step.instance)) if step.instance is not None else None
+        if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
+            role = command_class(step).role_after(step, member.role, run.recovery)
+            notes += [replace(member, role=role)] if role is not None else []
+    return notes
+
+
+def notes_of_publication(
+    record: ClusterRecord | None, servers: Iterable[Instance], primary: Instance, recovery: Recovery | None = None
+) -> list[MemberRecord]:
+    """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
+
+    Args:
+        servers: Those of the cluster, as last read.
+    """
+    moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
+    doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
+    notes = [
+        MemberRecord(
+            primary.server_uuid, primary.key, Role.PRIMARY, primary.process, position=primary.executed_gtid_set
+        )
+    ]
+    for server in servers:
+        member = _member(record, server)
+        is_new = record is None or record.member(server.server_uuid) is None
+        if server.key == primary.key or not server.server_uuid or (recovery and server.key == recovery.failed):
+            continue
+        if server.key in doubtful:
+            notes.append(replace(member, role=Role.DEPOSED))
+        elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
+            notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
+        elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
+            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
+    replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
+    if replaced is not None and replaced.server_uuid != primary.server_uuid and primary.mariadb_gtid_state is not None:
+        inherited = primary.mariadb_gtid_state.binlog_state
+        notes.append(replace(replaced.without_back_off(), role=Role.DEPOSED, position=inherited))
+    if recovery is not None and (record is None or not record.members):
+        identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
+        notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
+    return notes
+
+
+def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
+    """Return the roles that the steps of a recovery have established, and what it has found out about its server.
+
+    Args:
+        record: As this node knows it now, which may be without the notes of the last steps.
+    """
+    if record is None:
+        return []
+    of_steps = notes_of_steps(run, run.recovery.steps) if run.recovery.kind.attaches else []
+    notes = {member.server_uuid: member for member in (*of_steps, *_roles_at_end(record, run)) if member.server_uuid}
+    if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
+        former = notes.get(former.server_uuid, former)
+        if (classified := _with_errant(former, run.recovery)) != former:
+            notes[former.server_uuid] = classified
+    subject = record.member_at(run.snapshot, run.recovery.failed)
+    if subject is not None:
+        subject = notes.get(subject.server_uuid, subject)
+        if (delayed := with_back_off(subject, run.recovery, run.now)) != subject:
+            notes[subject.server_uuid] = delayed
+    return list(notes.values())
+
+
+def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
+    """Return a server with what a later fence needs to classify its errant transactions, and with that result."""
+    if recovery.counts_as_promotion:
+        acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
+        return replace(member, acknowledged=acknowledged, errant=recovery.extra)
+    return replace(member, errant=recovery.extra or member.errant)
+
+
+def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    recovery, server = run.recovery, run.old_primary
+    subject = _member(record, server)
+    if recovery.epoch:
+        yield from _roles_after_promotion(record, run)
+    elif subject.role is Role.PRIMARY:
+        if recovery.state.promoted and run.is_done(StepKind.MAKE_WRITABLE):
+            yield replace(subject, process=server.process, position=server.executed_gtid_set)
+    elif recovery.kind.attaches and recovery.state.promoted:
+        yield replace(subject, role=Role.REPLICA, process=server.process)
+    elif recovery.change is not None:
+        is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
+        if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
+            yield replace(subject, role=Role.REPLICA)
+    elif (
+        run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
+    ):
+        yield replace(subject, role=_role_after_fence(subject.role, run), process=server.process)
+
+
+def _role_after_fence(role: Role, run: Run) -> Role:
+    recovery = run.recovery
+    is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
+    if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
+        return role
+    if recovery.loss.gtid_set or extra_of(run.situation().as_writer(run.old_primary), run.successor) is None:
+        return Role.DIVERGED
+    if recovery.kind.attaches and why_cannot_catch_up(run.old_primary, run.successor):
+        return Role.DIVERGED
+    return Role.FENCED if role is Role.DEPOSED else role
+
+
+def _roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    recovery = run.recovery
+    repointed = {step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance}
+    repointed = {key for key in repointed if run.is_done(StepKind.REPOINT, key)}
+    if recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication:
+        repointed.add(recovery.failed)
+    for server in map(run.server, sorted(repointed - set(recovery.lost_replicas))):
+        member = _member(record, server)
+        if server.key == recovery.failed:
+            yield replace(member, role=Role.REPLICA, process=server.process)
+        elif member.role not in REPLACED:
+            yield replace(member, role=Role.REPLICA)
+
+
+def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> MemberRecord:
+    """Return the server of a recovery with the time of its next automatic one of that kind.
+
+    The pause doubles with each failure. A fence counts even if it succeeds: it may not last.
+    """
+    kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FORMER_PRIMARY and recovery.started_by == AUTOMATIC
+    if kind in _ONLY_REQUESTED or kind is RecoveryKind.RECONCILE or recovery.cancelled_by.startswith(PREEMPTED_BY):
+        return member
+    if recovery.state.promoted and not is_fence:
+        return member.without_back_off() if member.failed_kind is kind else member
+    failures = member.failures + 1 if member.failed_kind is kind else 1
+    first, longest = _PAUSES.get(kind, _PAUSE_OF_FINDINGS)
+    pause = min(longest, first * 2 ** min(failures - 1, 20))
+    next_try_time = UNTIL_ACKNOWLEDGED if recovery.cancelled_by else now + pause
+    return replace(member, failed_kind=kind, failures=failures, next_try_time=next_try_time)

@@ -1,0 +1,1 @@
+"""The verdict on health; `docs/concepts/health.md` explains it. All modules except `monitor.py` are pure."""
