@@ -9,7 +9,7 @@ from typing import Final
 
 from playwright.async_api import expect
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import cluster_pb2, journal_pb2
+from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -63,9 +63,7 @@ def _failover(failed: topology_pb2.Instance, successor: topology_pb2.Instance) -
 def _health(failed: topology_pb2.Instance) -> health_pb2.WatchHealthResponse:
     cluster = health_pb2.ClusterHealth(cluster_id=failed.cluster_id, verdict=health_pb2.VERDICT_WARNING, story=_STORY)
     cluster.conditions.add(type=Condition.TYPE_MONITORED, status=Condition.STATUS_FALSE, instance=failed.endpoint)
-    cluster.members.add(
-        endpoint=failed.endpoint, server_uuid=failed.server_uuid, role=cluster_pb2.ClusterMember.ROLE_DEPOSED
-    )
+    cluster.members.add(endpoint=failed.endpoint, server_uuid=failed.server_uuid, role=topology_pb2.ROLE_DEPOSED)
     return health_pb2.WatchHealthResponse(fleet=health_pb2.FleetHealth(verdict=cluster.verdict), changed=[cluster])
 
 

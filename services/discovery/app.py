@@ -131,8 +131,11 @@ class DiscoveryApp:
         return self.ready and self._store.healthy and not everywhere
 
     def set_directory(self, entries: Sequence[DirectoryEntry]) -> None:
-        """Apply new or changed entries of the primary directory; probe a cluster at once if its primary has changed."""
-        before = {cluster_id: cluster.epoch for cluster_id, cluster in self._topology.clusters.items()}
+        """Apply new or changed records of clusters; probe a cluster at once if its primary has changed."""
+        clusters = self._topology.clusters
+        before = {
+            entry.cluster_id: clusters[entry.cluster_id].epoch for entry in entries if entry.cluster_id in clusters
+        }
         self._publisher.publish(self._topology.set_directory(entries, self._clock.utc_now()), urgent=True)
         for entry in entries:
             for member in entry.forgotten:

@@ -175,11 +175,16 @@ class ConfirmationProbes:
             self._by_target.setdefault(target, set()).add(running)
         self._tasks.create_task(self._burst(running))
         self._on_suspicion(subject, suspicion)
-        if not suspicion.evidence:
+        if not suspicion.evidence:  # A server may have become its replica since its last probe.
             self._probe_rest_of_cluster(subject, targets)
 
+    def note_restart(self, key: InstanceKey) -> None:
+        """Probe the cluster of a restarted server: a power cut may have hit others, and closes no idle connection."""
+        if self._tasks is not None:
+            self._probe_rest_of_cluster(key, frozenset({key}))
+
     def _probe_rest_of_cluster(self, subject: InstanceKey, targets: frozenset[InstanceKey]) -> None:
-        """Probe the rest of the cluster of a suspect: a server may have become its replica since its last probe."""
+        """Probe the cluster of an instance apart from `targets`, unless that was done a moment ago."""
         instance, now_ns = self._topology.instances.get(subject), self._clock.boottime_ns()
         cluster_id = instance.cluster_id if instance is not None else ""
         members = self._topology.members(cluster_id)

@@ -12,7 +12,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.discovery.core.history import HistoryEvent
-from services.discovery.core.model import DirectoryEntry, ForgottenMember, PoolState, Status
+from services.discovery.core.model import DirectoryEntry, ForgottenMember, PoolState, RecordedMember, Status
 from services.discovery.core.naming import HostName
 from services.discovery.core.selection import InstanceFilter
 from services.shared.runtime.mapping import duration_to_proto, mapping, time_from_proto
@@ -21,10 +21,12 @@ from services.shared.topology.convert import (
     instance_to_proto,
     key_from_proto,
     key_to_proto,
+    role_from_proto,
     upstream_from_proto,
 )
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 
 def instance_to_bytes(instance: Instance) -> bytes:
@@ -63,26 +65,29 @@ _forgotten_from_proto = mapping(ForgottenMember, journal_pb2.ForgottenMember)[1]
 def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEntry:
     """Return what discovery needs of the record of a cluster."""
     primary = record.primary
-    former_uuids = {former.server_uuid for former in primary.former}
+    former_uuids = {former.server_uuid.lower() for former in primary.former}
+    members = tuple(
+        RecordedMember(member.server_uuid.lower(), key_from_proto(member.endpoint), role_from_proto(member.role))
+        for member in record.members
+    )
     return DirectoryEntry(
         cluster_id=primary.cluster_id,
         alias=primary.alias,
         server_uuid="" if record.merged_into else primary.server_uuid.lower(),
         epoch=primary.epoch,
-        member_uuids=tuple(member.server_uuid.lower() for member in record.members),
+        members=members,
         endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,
         forgotten=tuple(map(_forgotten_from_proto, record.forgotten)),
         upstreams=tuple(map(upstream_from_proto, record.upstreams)),
-        member_endpoints=tuple(key_from_proto(member.endpoint) for member in record.members),
         replica_uuids=tuple(
-            member.server_uuid.lower()
-            for member in record.members
-            if record.upstreams and member.role == member.ROLE_REPLICA and member.server_uuid not in former_uuids
+            member.server_uuid
+            for member in members
+            if record.upstreams and member.role is Role.REPLICA and member.server_uuid not in former_uuids
         ),
         forgotten_primary_uuids=tuple(
             server.server_uuid.lower()
             for server in record.forgotten
-            if record.upstreams and server.server_uuid in former_uuids
+            if record.upstreams and server.server_uuid.lower() in former_uuids
         ),
         drained=tuple(
             (key_from_proto(server.endpoint), Downtime(server.owner, server.reason, end_time, is_drain=True))
@@ -122,7 +127,7 @@ def refused_to_proto(refused: Mapping[InstanceKey, str]) -> list[pb.RefusedEndpo
 _BASIC_INSTANCE: Final = frozenset(
     {
         *("endpoint", "server_uuid", "cluster_id", "alias", "flavor", "version", "data_center", "read_only"),
-        *("errant_gtid_set", "errant_gtid_unknown_reason", "downtime", "reading", "channels"),
+        *("errant_gtid_set", "errant_gtid_unknown_reason", "downtime", "reading", "channels", "role"),
     }
 )
 _BASIC_READING: Final = frozenset({"last_check_valid", "error"})

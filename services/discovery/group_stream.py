@@ -37,7 +37,7 @@ async def follow_consensus(
 
     def take_primaries(message: journal_pb2.WatchClustersResponse, first: bool) -> None:
         entries = map(directory_entry_from_proto, message.changed)
-        # Most changes of a record are roles that discovery does not use.
+        # Many changes of a record concern nothing that discovery uses, such as back-offs and effects of steps.
         if changed := [entry for entry in entries if entry != known.get(entry.cluster_id)]:
             known.update((entry.cluster_id, entry) for entry in changed)
             app.set_directory(changed)

@@ -54,7 +54,8 @@ from services.discovery.settings import DiscoverySettings
 from services.shared.runtime.system import random_fraction
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import FailureKind, Suspicion, SuspicionCause
+from services.shared.topology.process import has_restarted
+from services.shared.topology.reading import NO_RESPONSE, FailureKind, Suspicion, SuspicionCause
 from services.shared.topology.server import Flavor
 
 log = logging.getLogger(__name__)
@@ -421,6 +422,8 @@ class Poller:
             self._bursts.note(result)
             for task in self._background_tasks:
                 task.note(result)
+            if old is not None and has_restarted(old, self._topology.instances[key]):
+                self._bursts.note_restart(key)
             for suspect, cause in sorted(suspects(old, self._topology.instances[key]).items()):
                 self.suspect(suspect, cause)
 
@@ -476,10 +479,17 @@ class Poller:
         primary = last is not None and (last.read_only is False or is_published(self._topology, last))
         if answered and not primary:
             self._schedule.note_begin(key, result.started_ns)
-        chance = random_fraction()
+        is_silent = isinstance(outcome, ProbeFailure) and outcome.kind in NO_RESPONSE
+        awaited = is_silent and not primary and last is not None and last.role is not None
         timeout = self._topology.failure_timeout(key) if primary else None
         self._schedule.after_probe(
-            key, result.finished_ns, answered=answered, chance=chance, primary=primary, failure_timeout=timeout
+            key,
+            result.finished_ns,
+            answered=answered,
+            chance=random_fraction(),
+            primary=primary,
+            awaited=awaited,
+            failure_timeout=timeout,
         )
         self._wake_if_due()
 

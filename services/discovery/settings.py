@@ -136,7 +136,8 @@ class DiscoverySettings(MysqlAccess):
     """Interval between reads of values that rarely change: settings, names, semi-synchronous plugins. With more than
     3,000 servers it grows."""
     dead_poll_max: Internal[Duration] = timedelta(seconds=15)
-    """Maximum interval between probes of a server that does not respond; intervals start at 1 s and grow by half."""
+    """Maximum interval between probes of a server that fails; intervals start at 1 s and grow by half. They do not grow
+    for up to 50 members of clusters that do not respond."""
     burst_limit: Internal[int] = 32
     """Maximum number of concurrent bursts. Further suspicions are queued, primaries first, and a burst on a primary
     preempts one on a replica."""

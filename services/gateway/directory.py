@@ -49,14 +49,12 @@ class PublishedPrimary:
     Attributes:
         endpoint: `host:port`, without brackets.
         epoch: Increases with every change of the primary.
-        former: Endpoints of earlier primaries.
     """
 
     cluster_id: str
     alias: str
     endpoint: str
     epoch: int
-    former: frozenset[str]
 
 
 class DirectoryFollower:
@@ -188,11 +186,7 @@ class DirectoryFollower:
         }
         primaries = {
             primary.cluster_id: PublishedPrimary(
-                primary.cluster_id,
-                primary.alias,
-                plain(primary.endpoint),
-                primary.epoch,
-                frozenset(plain(former.endpoint) for former in primary.former),
+                primary.cluster_id, primary.alias, plain(primary.endpoint), primary.epoch
             )
             for primary in self._by_id.values()
         }

@@ -11,7 +11,9 @@ from datetime import datetime
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import PublishedPrimary, plain
+from services.shared.topology.convert import role_from_proto
 from services.shared.topology.readers import is_replica
+from services.shared.topology.role import REPLACED
 
 
 def possible_successors(
@@ -21,14 +23,14 @@ def possible_successors(
     return [
         member
         for member in members
-        if primary.endpoint not in _names(member) and not member.HasField("group") and _can_succeed(primary, member)
+        if primary.endpoint not in _names(member) and not member.HasField("group") and _can_succeed(member)
     ]
 
 
-def _can_succeed(primary: PublishedPrimary, member: topology_pb2.Instance) -> bool:
+def _can_succeed(member: topology_pb2.Instance) -> bool:
     if _is_promoted(member):
         return True
-    awaits_rejoin = not is_replica(member) and not primary.former.isdisjoint(_names(member))
+    awaits_rejoin = role_from_proto(member.role) in REPLACED and not is_replica(member)
     lacks_binary_log = member.HasField("log_bin") and not member.log_bin
     return not (awaits_rejoin or lacks_binary_log or member.promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
 

@@ -20,6 +20,7 @@ from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeo
 from services.shared.mysql.replication_status import ContactTimes
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from services.shared.topology.value import altered
 from tests.simulation.model import rows
@@ -126,7 +127,7 @@ class _Reader:
             seen = observe(last, release.flavor, rows.probe_rows(server, [*asked, *further]), now, contacts)
         if is_fresh:
             self._writes = ReadOnlyWrites()
-            seen = self._with_state_at_start(server, seen) if rewinds.has_restarted(last, seen) else seen
+            seen = self._with_state_at_start(server, seen) if has_restarted(last, seen) else seen
         has_advanced = self._writes.select_events(seen)
         events = rows.log_events(server, last.binlog_position) if has_advanced and last.binlog_position else ()
         seen = self._writes.observe(seen, events, now)

@@ -15,6 +15,7 @@ from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severi
 from services.analysis.core.model import Finding, Reported
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED
 from services.shared.topology.server import WaitCause
 
 _SENTENCES: Final[Mapping[FindingKind, str]] = {
@@ -117,6 +118,7 @@ _WARNINGS: Final[Mapping[StructureWarning, str]] = {
 _LONGEST_SET: Final = 200
 """Maximum length of a GTID set in a sentence; the topology contains the full set."""
 _REPLACED: Final = "; another server has been promoted in its place"
+_NOT_PRIMARY: Final = "; another server is the primary"
 _NEVER_READ: Final = (
     "; it was never read, so it is not known whether it is a primary: an operator must decide what to do"
 )
@@ -131,9 +133,8 @@ def describe(kind: FindingKind, warnings: Sequence[StructureWarning], instance_f
     if instance_facts.timeout.waits_for and kind.unreachable and not instance_facts.counts.replicating:
         sentence = f"{instance_facts.instance} does not respond, and {instance_facts.timeout.waits_for} has not ended"
     if instance_facts.replaced and kind is not FindingKind.NO_PROBLEM:
-        sentence += _REPLACED + (
-            ", but its replicas do not replicate from that server yet" if instance_facts.counts.replicas else ""
-        )
+        sentence += _REPLACED if instance_facts.role in REPLACED else _NOT_PRIMARY
+        sentence += ", but its replicas do not replicate from that server yet" if instance_facts.counts.replicas else ""
     if instance_facts.silent:
         sentence += f"; {len(instance_facts.silent)} report that they replicate, but no longer receive anything"
     if instance_facts.rejected:

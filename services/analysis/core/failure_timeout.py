@@ -16,14 +16,13 @@ from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.replica import CONNECTION_ERRORS, allowed_silence, lag_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.reading import FailureKind, Reading
+from services.shared.topology.reading import NO_RESPONSE, FailureKind, Reading
 
 _CONNECT_TIME: Final = timedelta(seconds=1)
 """How long a replica gets to reconnect. Its test starts this long before the end of the timeout and no earlier: after a
 failed attempt, a replica with default settings waits a minute even if the source is back."""
 _PROBE_GAP: Final = timedelta(seconds=3)
 """Longest usual time between two results for a silent primary. A timeout without probes proves nothing."""
-_NO_RESPONSE: Final = (FailureKind.TIMEOUT, FailureKind.UNREACHABLE, FailureKind.LOST, FailureKind.NAME_NOT_RESOLVED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,9 +88,7 @@ def failure_timeout_of(
     all_idle = all(memory.idle_for(replica, channel) >= timeout / 2 for replica, channel in connected)
     heartbeats_decide = all((allowed_silence(channel) or timedelta.max) <= timeout for _, channel in connected)
     # A server that returns errors, such as "too many connections", is alive, and would not let its replicas back in.
-    needs_test = (
-        connected and reading.failure_kind in _NO_RESPONSE and (all_lag or (all_idle and not heartbeats_decide))
-    )
+    needs_test = connected and reading.failure_kind in NO_RESPONSE and (all_lag or (all_idle and not heartbeats_decide))
     return FailureTimeout(
         waits_for,
         test_time if needs_test and now >= test_time else None,

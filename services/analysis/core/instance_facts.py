@@ -34,6 +34,7 @@ from services.analysis.core.replica import (
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.server import SemiSync, WaitCause
 
 LATEST: Final = timedelta(milliseconds=500)
@@ -90,7 +91,8 @@ class InstanceFacts:
         rejected: Replicas whose logins it currently rejects, which proves that it is alive.
         standstill: How long its binary log position is known to be unchanged while a lock is suspected.
         stalled_for: How long probes have shown that its commits wait for a frozen or full disk; None = they do not.
-        replaced: Another server is the published primary in its place.
+        replaced: It has no source or is a co-primary, but the record of its cluster has another primary.
+        role: Its role in that record; None = it has none.
     """
 
     instance: InstanceKey
@@ -119,6 +121,7 @@ class InstanceFacts:
     downtimed: bool = False
     timeout: FailureTimeout = NOT_WAITING
     replaced: bool = False
+    role: Role | None = None
     limits: AnalysisLimits = field(default_factory=AnalysisLimits)
 
     @property
@@ -210,6 +213,7 @@ def circumstances_of(
         downtimed=in_downtime(subject, now),
         timeout=NOT_WAITING if answers else failure_timeout_of(subject, replicas, memory, limits, now),
         replaced=replaced and (is_primary(subject) or co_primary),  # A replica has another primary, but no successor.
+        role=subject.role,
         limits=limits,
     )
 

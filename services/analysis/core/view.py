@@ -30,6 +30,7 @@ from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from services.shared.topology.upstreams import written_by
@@ -180,8 +181,10 @@ class TopologyView:
         return cluster.domain if cluster is not None else ""
 
     def is_replaced(self, instance: Instance) -> bool:
+        """Return whether the record keeps an instance from being the primary: by its role, or by that of another."""
         cluster = self.clusters.get(instance.cluster_id)
-        return cluster is not None and cluster.epoch > 0 and cluster.primary not in (None, instance.key)
+        has_other_primary = cluster is not None and cluster.epoch > 0 and cluster.primary not in (None, instance.key)
+        return instance.role in REPLACED or has_other_primary
 
     def primary_of(self, cluster_id: str) -> InstanceKey | None:
         """Return the primary of a cluster; None if there is none, or more than one."""
@@ -272,13 +275,20 @@ class ClusterView:
         return durability is not None and durability.is_strict and never_falls_back(primary.semi_sync)
 
     @cached_property
+    def recorded_primary(self) -> Instance | None:
+        """The primary, or else the member with that role although it has a source, as after a power cut."""
+        return self.primary or next((server for server in self.in_order() if server.role is Role.PRIMARY), None)
+
+    @cached_property
     def active_primary(self) -> Instance | None:
         """The server that imports, and below which others rejoin: the primary, or else a writable co-primary.
 
-        Of two writable co-primaries, it is the one with an upstream, or else the first.
+        Of two writable co-primaries, it is the one with the role, or else the one with an upstream, or else the first.
         """
         writers = (server for server in self.in_order() if server.co_primary and server.leads)
-        return self.primary or max(writers, key=lambda server: bool(server.upstreams), default=None)
+        return self.primary or max(
+            writers, key=lambda server: (server.role is Role.PRIMARY, bool(server.upstreams)), default=None
+        )
 
     def after_upgrade(self, server: Instance, remedy: str) -> str:
         """Return a remedy that makes a server a replica of the primary, preceded by an upgrade if it needs one."""

@@ -6,9 +6,9 @@ import asyncio
 from typing import Annotated, Any, Final
 
 import typer
-from primacy.consensus.v1.cluster_pb2 import ClusterMember
 from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import (
     ExpectEpochOption,
@@ -252,7 +252,7 @@ async def set_standby(
     for effect in declaration.effects:
         session.show_progress(line(effect))
     again = pb.SetStandbyRequest(cluster=declaration.cluster_id, standby=response.name, owner=requester(), rebuild=True)
-    copied = (ClusterMember.ROLE_DIVERGED, ClusterMember.ROLE_COPYING)
+    copied = (topology_pb2.ROLE_DIVERGED, topology_pb2.ROLE_COPYING)
     named = {response.to_rebuild, *(member.endpoint for member in declaration.members if member.role in copied)}
     while response.to_rebuild:
         if response.to_rebuild not in named:

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from primacy.consensus.v1.cluster_pb2 import ClusterMember
 from primacy.recovery.v1 import cluster_pb2, health_pb2, recovery_pb2
+from primacy.topology.v1 import topology_pb2
 from primacy.topology.v1.topology_pb2 import Upstream
 
 from services.ctl.text import (
@@ -27,7 +28,7 @@ from services.ctl.text import (
     wrapped,
 )
 
-_SETTLED = (ClusterMember.ROLE_PRIMARY, ClusterMember.ROLE_REPLICA)
+_SETTLED = (topology_pb2.ROLE_PRIMARY, topology_pb2.ROLE_REPLICA)
 
 
 def members_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
@@ -46,7 +47,7 @@ def members_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
 def unsettled_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
     """Return a line with the members that are neither the primary nor a replica; none if there are none."""
     roles = [
-        f"{endpoint_text(member.endpoint)} is {enum_word(ClusterMember.Role, member.role)}"
+        f"{endpoint_text(member.endpoint)} is {enum_word(topology_pb2.Role, member.role)}"
         for member in cluster.members
         if member.role not in _SETTLED
     ]
@@ -120,7 +121,7 @@ def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list
 
 
 def _role(member: ClusterMember) -> Cell:
-    return (good if member.role in _SETTLED else warn)(enum_word(ClusterMember.Role, member.role))
+    return (good if member.role in _SETTLED else warn)(enum_word(topology_pb2.Role, member.role))
 
 
 def _remark(member: ClusterMember, cluster: health_pb2.ClusterHealth) -> str:

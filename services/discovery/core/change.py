@@ -49,6 +49,7 @@ _CHANNEL_PROGRESS: Final = (
 )
 _OWN_DERIVED: Final = (
     "cluster_id",
+    "role",
     "errant_gtid_set",
     "errant_gtid_unknown_reason",
     "data_center",
@@ -74,7 +75,7 @@ _OWN_DERIVED: Final = (
     "rewind",
     "unread_endpoints",
 )
-"""Fields that no server reports: they are derived from all servers or come from the registry."""
+"""Fields that no server reports: they are derived from all servers or come from consensus."""
 _READING_RENEWED: Final = ("last_attempted_check_time", "last_checked_time", "last_seen_time", "latency", "age")
 
 _NO_LAG: Final = timedelta(seconds=1)

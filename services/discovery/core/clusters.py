@@ -10,6 +10,7 @@ from services.discovery.core.membership import Membership
 from services.discovery.core.model import DirectoryEntry
 from services.shared.topology.instance import Instance, in_one_galera_cluster, is_endpoint
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
 from services.shared.topology.snapshot import Cluster
 
@@ -106,19 +107,21 @@ def cluster_of(
 
 
 def primary_of(members: Sequence[Instance], published: DirectoryEntry | None) -> InstanceKey | None:
-    """Return the primary: the only instance that was read and is not a replica.
+    """Return the primary; None = there is none, or it is ambiguous.
 
-    If there are several, the published one takes precedence, then the only one that responds, then the first member of
-    a Galera cluster. None = there is none, or it is ambiguous.
+    It is the member with that role, unless this has a source. No other server takes its place, except in a replication
+    group, which elects its primary itself. There, and without a record, it is the only instance that was read and is
+    not a replica; of several, the recorded one, then the only one that responds, then the first of a Galera cluster.
     """
-    if published and any(one.co_primary and one.leads for one in members if one.server_uuid == published.server_uuid):
-        return None  # A server without a source beside a pair of co-primaries is a detached replica.
     tops = [
         instance
         for instance in members
         if not instance.sources and instance.server_uuid and _may_lead(instance, members)
     ]
-    named = [top for top in tops if published is not None and top.server_uuid == published.server_uuid]
+    named = [top for top in tops if top.role is Role.PRIMARY]
+    has_record = published is not None and any(member.role is Role.PRIMARY for member in published.members)
+    if has_record and all(member.group is None for member in members):
+        return named[0].key if len(named) == 1 else None
     valid = [top for top in tops if not top.reading.has_failed]
     first = sorted(valid, key=lambda member: member.key)[:1] if in_one_galera_cluster(valid) else []
     return next((candidates[0].key for candidates in (tops, named, valid, first) if len(candidates) == 1), None)

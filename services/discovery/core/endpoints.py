@@ -15,11 +15,10 @@ from typing import Final
 from services.discovery.core.model import ProbeResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import ProcessMatch, match_readings, started_after_reading
 from services.shared.topology.server import Flavor
 from services.shared.topology.sources import with_sources
 
-START_SLACK: Final = timedelta(seconds=3)
-"""Tolerance for the start time of the same process in two readings: servers report their uptime in whole seconds."""
 LEAVE_AFTER: Final = timedelta(seconds=10)
 """How long the main endpoint must have failed, while another one works, before the other one replaces it."""
 
@@ -33,17 +32,12 @@ def is_same_server(known: Instance, probed: Instance) -> bool | None:
         known: The instance as read earlier.
         probed: The instance at another endpoint, read later.
     """
-    started, before = _start(probed), _start(known)
-    if started is None or before is None:
+    processes = match_readings(known, probed)
+    if processes is ProcessMatch.UNKNOWN:
         return None if known.flavor is Flavor.MARIADB else _facts(known) == _facts(probed)
-    if known.gtid_read_time is not None and started > known.gtid_read_time:
+    if started_after_reading(probed, known):
         return None
-    return _facts(known) == _facts(probed) and abs(started - before) <= START_SLACK
-
-
-def _start(instance: Instance) -> datetime | None:
-    read, uptime = instance.gtid_read_time, instance.uptime
-    return None if read is None or uptime is None else read - uptime
+    return _facts(known) == _facts(probed) and processes is ProcessMatch.SAME
 
 
 def _facts(instance: Instance) -> tuple[object, ...]:

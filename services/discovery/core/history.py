@@ -13,6 +13,7 @@ from services.shared.runtime.errors import DomainError
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
@@ -20,8 +21,6 @@ _LONGEST_TEXT: Final = 1024
 _PERIOD: Final = timedelta(minutes=10)
 _MOST_IN_PERIOD: Final = 100
 """Maximum number of events of one instance in a period."""
-_RESTART_SLACK: Final = timedelta(seconds=10)
-"""Tolerance for a decreased uptime that is not a restart: servers report whole seconds, read at any time of a probe."""
 
 
 class HistoryKind(enum.Enum):
@@ -150,7 +149,7 @@ def _events_between(old: Instance | None, new: Instance) -> Iterator[tuple[Histo
         return
     if old.server_uuid and new.server_uuid != old.server_uuid:
         yield HistoryKind.IDENTITY_REPLACED, f"server {new.server_uuid} responds instead of {old.server_uuid}"
-    elif _has_restarted(old, new):
+    elif has_restarted(old, new):
         yield HistoryKind.RESTARTED, f"it restarted, after {old.uptime} of uptime"
     if old.server_uuid and old.sources != new.sources:
         yield _changed_sources(old, new)
@@ -176,16 +175,6 @@ def _changed_sources(old: Instance, new: Instance) -> tuple[HistoryKind, str]:
     if not old.sources:
         return HistoryKind.BECAME_REPLICA, f"it reads from {after}"
     return HistoryKind.REPOINTED, f"it replicates from {after}; it replicated from {before}"
-
-
-def _has_restarted(old: Instance, new: Instance) -> bool:
-    if old.uptime is None or new.uptime is None or old.reading.last_seen_time is None:
-        return False
-    seen = new.reading.last_seen_time
-    if seen is None or seen <= old.reading.last_seen_time:
-        return False
-    expected = old.uptime + (seen - old.reading.last_seen_time)
-    return new.uptime < expected - _RESTART_SLACK
 
 
 def lasting(instance: Instance) -> Instance:

@@ -1,7 +1,11 @@
-"""Assigns instances to clusters, based on the replication graph and the primary directory, and names new clusters.
+"""Gives each instance its cluster and its role, and names new clusters. No I/O, no clock.
 
-The members of a cluster keep its id, so that it survives a change of the primary. The id is provisional until the chain
-of sources has been followed to its top. MariaDB servers have no UUID and get one here. No I/O, no clock.
+The record of a cluster has its members and their roles. Any other server that replicates from a member is *proposed*:
+it has the id of that cluster and no role, until recovery adds it to the record. This is also how a member that an
+operator has re-pointed to another cluster gets from one record into the other.
+
+Servers without a record keep the id that they had, so that it survives a change of the primary. The id is provisional
+until the chain of sources has been followed to its top. MariaDB servers have no UUID and get one here.
 """
 
 from __future__ import annotations
@@ -11,11 +15,12 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 from uuid import UUID, uuid5
 
-from services.discovery.core.model import DirectoryEntry
+from services.discovery.core.model import DirectoryEntry, RecordedMember
 from services.discovery.core.replication_graph import Graph, Tree
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.upstreams import is_same_channel, separated
 from services.shared.topology.value import altered
 
@@ -33,29 +38,50 @@ def new_cluster_id(server_uuid: str) -> str:
     return str(uuid5(NAMESPACE, f"cluster/{server_uuid}"))
 
 
-class KnownPrimaries:
-    """The primary directory of consensus, indexed for discovery."""
+class Records:
+    """The records of all clusters, indexed by server. A change costs in proportion to its cluster, not to the fleet."""
 
-    def __init__(self, entries: Iterable[DirectoryEntry] = ()) -> None:
-        self._by_id = {entry.cluster_id: entry for entry in entries}
-        self._members = {uuid: entry.cluster_id for entry in self._by_id.values() for uuid in entry.member_uuids}
-        self._present = {entry.server_uuid: entry.cluster_id for entry in self._by_id.values() if entry.server_uuid}
-        self._importers = {uuid: entry for entry in self._by_id.values() for uuid in entry.forgotten_primary_uuids}
+    def __init__(self) -> None:
+        self._by_id: dict[str, DirectoryEntry] = {}
+        self._members: dict[str, tuple[str, RecordedMember]] = {}  # With the id of their cluster, by server UUID.
+        self._published: dict[str, str] = {}  # Cluster ids by the server UUID of the primary.
+        self._importers: dict[str, str] = {}  # Cluster ids by the server UUIDs of forgotten primaries.
 
-    def with_changed(self, entries: Iterable[DirectoryEntry]) -> KnownPrimaries:
-        """Return the directory with changed entries."""
-        return KnownPrimaries({**self._by_id, **{entry.cluster_id: entry for entry in entries}}.values())
+    def take(self, entry: DirectoryEntry) -> None:
+        """Add or replace a record. If a server has moved between two records, they may arrive in either order."""
+        cluster_id = entry.cluster_id
+        if (before := self._by_id.get(cluster_id)) is not None:
+            for member in before.members:
+                if self._members.get(member.server_uuid) == (cluster_id, member):
+                    del self._members[member.server_uuid]
+            _unlist(self._published, (before.server_uuid,), cluster_id)
+            _unlist(self._importers, before.forgotten_primary_uuids, cluster_id)
+        self._by_id[cluster_id] = entry
+        self._members.update((member.server_uuid, (cluster_id, member)) for member in entry.members)
+        self._importers.update(dict.fromkeys(entry.forgotten_primary_uuids, cluster_id))
+        if entry.server_uuid:
+            self._published[entry.server_uuid] = cluster_id
 
     def cluster_of(self, server_uuid: str) -> str | None:
-        """Return the cluster of which a server is the primary, or else another member."""
-        return self._present.get(server_uuid) or self._members.get(server_uuid)
+        """Return the cluster whose record has a server, or else the forgotten one whose last primary it was."""
+        return self._members[server_uuid][0] if server_uuid in self._members else self._published.get(server_uuid)
+
+    def member(self, cluster_id: str, server_uuid: str) -> RecordedMember | None:
+        """Return a server as the record of a cluster has it; None = it is not a member of that cluster."""
+        recorded_id, member = self._members.get(server_uuid, ("", None))
+        return member if recorded_id == cluster_id else None
+
+    def members_at(self, cluster_id: str, endpoint: InstanceKey) -> list[RecordedMember]:
+        """Return the members of a cluster at an endpoint; there are several after a server was reinstalled."""
+        entry = self._by_id.get(cluster_id)
+        return [member for member in entry.members if member.endpoint == endpoint] if entry is not None else []
 
     def upstreams_entry(self, server_uuid: str) -> DirectoryEntry | None:
         """Return the entry with the upstreams that a server may have.
 
         A primary that was forgotten can return with them, and must not count as a replica of their source.
         """
-        return self.entry(self.cluster_of(server_uuid) or "") or self._importers.get(server_uuid)
+        return self.entry(self.cluster_of(server_uuid) or self._importers.get(server_uuid, ""))
 
     @property
     def primaries(self) -> dict[InstanceKey, str]:
@@ -67,20 +93,23 @@ class KnownPrimaries:
         return self._by_id.get(cluster_id)
 
 
-def cluster_id_of(
-    top: InstanceKey, top_uuid: str, remembered: Mapping[InstanceKey, str], directory: KnownPrimaries
-) -> str:  # fmt: skip
+def _unlist(cluster_ids: dict[str, str], server_uuids: Iterable[str], cluster_id: str) -> None:
+    for server_uuid in server_uuids:
+        if cluster_ids.get(server_uuid) == cluster_id:
+            del cluster_ids[server_uuid]
+
+
+def cluster_id_of(top: InstanceKey, top_uuid: str, remembered: Mapping[InstanceKey, str], records: Records) -> str:
     """Return the cluster id for a replication tree.
 
-    The directory takes precedence, because all nodes share it. Next is the previous id of the topmost instance, then
-    the most frequent previous id of the others, so that the id survives a change of the primary. Otherwise a new id is
-    created.
+    The record of the topmost server takes precedence, because all nodes share it. Next is its previous id, then the
+    most frequent id of the others, so that the id survives a change of the primary. Otherwise a new id is created.
 
     Args:
         top_uuid: Server UUID of the topmost instance; empty if it was never read.
-        remembered: The previous cluster ids of the members of the tree.
+        remembered: For the instances of the tree, the cluster whose record has them, or else their previous one.
     """
-    known = directory.cluster_of(top_uuid) if top_uuid else None
+    known = records.cluster_of(top_uuid) if top_uuid else None
     if known or top in remembered:
         return known or remembered[top]
     votes = Counter(remembered.values())
@@ -89,7 +118,7 @@ def cluster_id_of(
         return min(cluster_id for cluster_id, count in votes.items() if count == most)
     cluster_id = new_cluster_id(top_uuid or str(top))
     # The first primary of a cluster may have left it, and must not return to it by its id.
-    while top_uuid and (entry := directory.entry(cluster_id)) is not None and entry.endpoint is not None:
+    while top_uuid and (entry := records.entry(cluster_id)) is not None and entry.endpoint is not None:
         cluster_id = new_cluster_id(cluster_id)
     return cluster_id
 
@@ -100,7 +129,7 @@ class Membership:
     def __init__(self, graph: Graph, aliases: Mapping[str, str]) -> None:
         self._graph = graph
         self._aliases = dict(aliases)
-        self._directory = KnownPrimaries()
+        self._records = Records()
         self._cluster_ids: dict[InstanceKey, str] = {}
         self._members: dict[str, set[InstanceKey]] = {}
         self._provisional: set[InstanceKey] = set()
@@ -124,6 +153,22 @@ class Membership:
         """Return the cluster id of an instance; empty if it has none yet."""
         return self._cluster_ids.get(key, "")
 
+    def role(self, instance: Instance) -> Role | None:
+        """Return the role of an instance in the record of its cluster; None = it is not a member.
+
+        A member is known by its server UUID. Its endpoint decides only for a server that was never read, and among
+        copies of one data directory.
+        """
+        cluster_id = self.cluster_id(instance.key)
+        if not instance.server_uuid:
+            roles = [member.role for member in self._records.members_at(cluster_id, instance.key)]
+            return Role.PRIMARY if Role.PRIMARY in roles else next(iter(roles), None)
+        member = self._records.member(cluster_id, instance.server_uuid)
+        if member is None:
+            return None
+        is_copy = member.endpoint != instance.key and member.endpoint in self._graph.known_under(member.server_uuid)
+        return None if is_copy else member.role
+
     def other_clusters(self, instance: Instance) -> tuple[str, ...]:
         """Return the other clusters from which an instance replicates."""
         if len(instance.sources) < 2:
@@ -137,16 +182,16 @@ class Membership:
 
     def published(self, cluster_id: str) -> DirectoryEntry | None:
         """Return the entry of a cluster in the primary directory."""
-        return self._directory.entry(cluster_id)
+        return self._records.entry(cluster_id)
 
     @property
     def published_endpoints(self) -> Collection[InstanceKey]:
         """The endpoints of the published primaries."""
-        return self._directory.primaries.keys()
+        return self._records.primaries.keys()
 
     def recorded_cluster(self, server_uuid: str) -> str:
         """Return the cluster whose record has a server; empty = none."""
-        return self._directory.cluster_of(server_uuid) or ""
+        return self._records.cluster_of(server_uuid) or ""
 
     def with_upstreams(self, server: Instance) -> Instance:
         """Return a server with its channels from outside its cluster in `upstreams`.
@@ -154,7 +199,7 @@ class Membership:
         These are the channels that the record lists, and any that a writable primary receives from. The positions are
         left out: no rule compares them, and each would count as a change of the server.
         """
-        entry = self._directory.upstreams_entry(server.server_uuid)
+        entry = self._records.upstreams_entry(server.server_uuid)
         if entry is None or not (entry.upstreams or server.upstreams or server.server_uuid == entry.server_uuid):
             return server
         is_primary = server.server_uuid == entry.server_uuid and server.read_only is False and server.group is None
@@ -175,24 +220,24 @@ class Membership:
 
     def _is_member(self, key: InstanceKey, entry: DirectoryEntry) -> bool:
         """Return whether a server is in the record of a cluster, or is a replica that is about to be added."""
-        server = self._graph.get(key)
-        if server is None or key in entry.member_endpoints:
-            return key in entry.member_endpoints
-        is_replica = bool(server.sources) and self.cluster_id(key) == entry.cluster_id
-        return is_replica or server.server_uuid in entry.member_uuids
+        if self._records.members_at(entry.cluster_id, key):
+            return True
+        if (server := self._graph.get(key)) is None:
+            return False
+        is_proposed = bool(server.sources) and self.cluster_id(key) == entry.cluster_id
+        return is_proposed or self._records.member(entry.cluster_id, server.server_uuid) is not None
 
     def missing_primaries(self) -> dict[InstanceKey, str]:
         """Return the endpoints and server UUIDs of published primaries that this node has never read."""
-        return {key: uuid for key, uuid in self._directory.primaries.items() if not self._graph.known_under(uuid)}
+        return {key: uuid for key, uuid in self._records.primaries.items() if not self._graph.known_under(uuid)}
 
     def take_entries(self, entries: Iterable[DirectoryEntry]) -> set[InstanceKey]:
-        """Apply new or changed entries of the directory; return the instances whose cluster must be derived again."""
-        entries = tuple(entries)
-        self._directory = self._directory.with_changed(entries)
+        """Apply new or changed records; return the instances whose cluster and role must be derived again."""
         concerned: set[InstanceKey] = set()
         for entry in entries:
+            self._records.take(entry)
             concerned |= self._members.get(entry.cluster_id, set())
-            for uuid in (entry.server_uuid, *entry.member_uuids):
+            for uuid in (entry.server_uuid, *(member.server_uuid for member in entry.members)):
                 concerned |= self._graph.known_under(uuid)
         return concerned
 
@@ -229,10 +274,8 @@ class Membership:
         """Assign the members of a tree to its cluster; return the clusters whose membership changed."""
         self._depths.update(tree.depths)
         top_uuid = self._uuid_of_top(tree)
-        remembered = {key: self._cluster_ids[key] for key in tree.depths if key in self._cluster_ids}
-        for key in self._provisional & remembered.keys():
-            del remembered[key]
-        cluster_id = cluster_id_of(tree.top, top_uuid, remembered, self._directory)
+        remembered = {key: known_id for key in tree.depths if (known_id := self._known_cluster(key))}
+        cluster_id = cluster_id_of(tree.top, top_uuid, remembered, self._records)
         unread_seed = not top_uuid and len(tree.depths) == 1 and cluster_id == new_cluster_id(str(tree.top))
         if not unread_seed and (self._graph.get(tree.top) is not None or remembered):
             self._provisional.difference_update(tree.depths)
@@ -245,6 +288,12 @@ class Membership:
                 touched |= {cluster_id, *self._leave(key)}
                 self.enter(key, cluster_id)
         return touched
+
+    def _known_cluster(self, key: InstanceKey) -> str:
+        """Return the cluster whose record has an instance, or else its present one unless that is provisional."""
+        instance = self._graph.get(key)
+        recorded = self._records.cluster_of(instance.server_uuid) if instance is not None else None
+        return recorded or ("" if key in self._provisional else self.cluster_id(key))
 
     def _uuid_of_top(self, tree: Tree) -> str:
         top = self._graph.get(tree.top)

@@ -13,6 +13,7 @@ from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster
 
 
@@ -107,13 +108,22 @@ class ForgottenMember:
 
 
 @dataclass(frozen=True, slots=True)
+class RecordedMember:
+    """A server in the record of a cluster; `role` None = one of a later version."""
+
+    server_uuid: str
+    endpoint: InstanceKey
+    role: Role | None
+
+
+@dataclass(frozen=True, slots=True)
 class DirectoryEntry:
-    """The entry of a cluster in the primary directory.
+    """What discovery needs of the record of a cluster, and of its entry in the primary directory.
 
     Attributes:
         alias: Its alias; empty = none.
         epoch: Grows with each change of the primary.
-        member_uuids: The members of its record. One that has lost its source stays in the cluster, on every node.
+        members: The members of its record. One that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
         replica_uuids: The replicas that never were its primary, so that no power cut can restore an upstream there;
             only listed if the cluster has upstreams.
@@ -125,11 +135,10 @@ class DirectoryEntry:
     alias: str
     server_uuid: str
     epoch: int
-    member_uuids: tuple[str, ...] = ()
+    members: tuple[RecordedMember, ...] = ()
     endpoint: InstanceKey | None = None
     forgotten: tuple[ForgottenMember, ...] = ()
     upstreams: tuple[Upstream, ...] = ()
-    member_endpoints: tuple[InstanceKey, ...] = ()
     replica_uuids: tuple[str, ...] = ()
     forgotten_primary_uuids: tuple[str, ...] = ()
     drained: tuple[tuple[InstanceKey, Downtime], ...] = ()

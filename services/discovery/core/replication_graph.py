@@ -302,8 +302,8 @@ def _above(sources: Iterable[InstanceKey], instance: InstanceKey, graph: Graph) 
             yield from (one for one in graph.ancestors(key) if one.key != instance)
 
 
-class Roles:
-    """Determines which instances are primaries despite their channels."""
+class LeftOverChannels:
+    """Determines the instances whose channels are left over, so that they are the tops of their trees."""
 
     def __init__(self, graph: Graph, published: Callable[[InstanceKey], str]) -> None:
         """Create it without such instances.
@@ -315,10 +315,10 @@ class Roles:
         self._graph = graph
         self._published = published
         self._may_lead: set[InstanceKey] = set()
-        """Instances whose role depends on the state of others."""
+        """Instances for which this depends on the state of others."""
 
     def depend_on(self, instance: Instance) -> bool:
-        """Return whether the role of another instance may depend on whether the reading of this one is valid."""
+        """Return whether the result for another instance may depend on whether the reading of this one is valid."""
         return bool(self._may_lead) and instance.read_only is False
 
     def forget(self, key: InstanceKey) -> None:
@@ -326,7 +326,7 @@ class Roles:
         self._may_lead.discard(key)
 
     def take(self, keys: Iterable[InstanceKey]) -> set[InstanceKey]:
-        """Determine the roles again; return the instances that a changed role affects.
+        """Determine `channels_left_over` again; return the instances that a change of it affects.
 
         Args:
             keys: Instances with a new reading or a changed directory entry.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from services.discovery.core.replica_reports import Rows
@@ -19,19 +19,10 @@ from services.shared.mysql.extra_transactions import applied_position
 from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.process import has_restarted
 
-_ROUNDING: Final = timedelta(seconds=2)
-"""Uptimes are whole seconds."""
 _LONGEST_SET: Final = 100_000
 """The head of a binary log is not read for a longer GTID set, because the size of a reading is limited."""
-
-
-def has_restarted(old: Instance, new: Instance) -> bool:
-    """Return whether a server is known to have started between two readings."""
-    if old.uptime is None or new.uptime is None or old.gtid_read_time is None or new.gtid_read_time is None:
-        return False
-    elapsed = new.gtid_read_time - old.gtid_read_time
-    return new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
 
 
 def needs_log_sizes(old: Instance, new: Instance) -> bool:

@@ -1,8 +1,8 @@
 """Schedules probes: when each instance is due, and which waiting probe gets the next free slot. Pure.
 
-The intervals have jitter, and backoff for instances that do not respond. If probes start late, this node is overloaded:
-servers are slow or CPU time is short. Then the intervals of all healthy replicas grow equally, so that primaries are
-still probed on time.
+The intervals have jitter, and backoff for instances that fail, except for primaries and for members that may be down.
+If probes start late, this node is overloaded: servers are slow or CPU time is short. Then the intervals of all healthy
+replicas grow equally, so that primaries are still probed on time.
 
 Each pool has its own slots, so probes in different pools never wait for each other. Within a pool, a free slot goes to
 the probe with the highest rank, then to the one that has waited longest; among healthy replicas, to the one with the
@@ -46,6 +46,9 @@ _MANY: Final = 1000
 MOST_PRIMARIES_PER_S: Final = 300
 """Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
 primary is detected by its closed connections, so this delays only the detection of one that hangs."""
+MOST_AWAITED_PER_S: Final = 50
+"""Members that do not respond are probed without backoff, because one that starts writable is a second writer until it
+is read. They share this number of probes per second; with more of them, their interval grows up to the backoff."""
 _DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
 _FEW: Final = 50
 """Minimum fleet size for this calculation, because a single late probe would weigh too much in a smaller fleet."""
@@ -81,6 +84,7 @@ class Schedule:
         self._pause_ns: dict[InstanceKey, int] = {}
         self._failures: dict[InstanceKey, int] = {}
         self._primaries: set[InstanceKey] = set()
+        self._awaited: set[InstanceKey] = set()
         self._heaps: tuple[_Heap, _Heap] = ([], [])  # Of other instances, and of primaries.
         self._on_time = 0  # Successive probes that started on time.
         self.stretch = 1.0
@@ -124,6 +128,7 @@ class Schedule:
         answered: bool,
         chance: float,
         primary: bool = False,
+        awaited: bool = False,
         failure_timeout: timedelta | None = None,
     ) -> None:
         """Schedule the next probe of an instance after a probe.
@@ -133,12 +138,16 @@ class Schedule:
             answered: Whether it succeeded.
             chance: A uniform random number in 0..1, for the jitter.
             primary: Whether it accepted writes when it was last read.
+            awaited: Whether it is a member of a cluster, and has not responded.
             failure_timeout: That of a primary, by its policy.
         """
         failures = 0 if answered else self._failures.get(key, 0) + 1
         self._failures[key] = failures
         (self._primaries.add if primary else self._primaries.discard)(key)
+        (self._awaited.add if awaited else self._awaited.discard)(key)
         wait_ns = self._wait_ns(failures)
+        if awaited:
+            wait_ns = min(wait_ns, max(self._wait_ns(1), len(self._awaited) * _NS // MOST_AWAITED_PER_S))
         if primary:
             shared_ns = len(self._primaries) * _NS // MOST_PRIMARIES_PER_S
             wait_ns = min(wait_ns, max(self._primary_poll_ns(failure_timeout if answered else None), shared_ns))
@@ -164,6 +173,7 @@ class Schedule:
         self._failures.pop(key, None)
         self._pause_ns.pop(key, None)
         self._primaries.discard(key)
+        self._awaited.discard(key)
 
     def take_due(self, now_ns: int, room: int) -> list[InstanceKey]:
         """Return the due instances, primaries first; call `after_probe`, `at` or `remove` for each of them later.

@@ -1,7 +1,7 @@
 """The current topology: takes probe results and returns changes. No I/O, no clock.
 
-Values that servers report are stored unchanged. Derived values (depth, co-primaries, cluster ids, errant GTIDs,
-clusters) are updated only for the instances that a result can affect: the instance and its replicas, or whole
+Values that servers report are stored unchanged. Derived values (depth, co-primaries, cluster ids, roles, errant
+GTIDs, clusters) are updated only for the instances that a result can affect: the instance and its replicas, or whole
 trees if the instance is new, or its sources or identity have changed.
 """
 
@@ -40,7 +40,7 @@ from services.discovery.core.model import (
 )
 from services.discovery.core.naming import LookupResult, Names, Naming, leads_elsewhere
 from services.discovery.core.observe import with_membership
-from services.discovery.core.replication_graph import Graph, Roles, edges
+from services.discovery.core.replication_graph import Graph, LeftOverChannels, edges
 from services.discovery.core.rewinds import may_have_rewound, rewind_of
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry, scopes_of
@@ -48,6 +48,7 @@ from services.shared.topology.instance import Instance, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
+from services.shared.topology.role import Role
 from services.shared.topology.server import GreyState
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
@@ -84,7 +85,7 @@ class Topology:
         self._rewinds: dict[InstanceKey, Rewind | None] = {}
         self._unread: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
         self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
-        self._roles = Roles(self._graph, self._published)
+        self._left_over = LeftOverChannels(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
         self._read: dict[InstanceKey, None] = {}  # The instances that were read, the oldest reading first.
         self._clusters = Clusters(self._membership, self._annotations, self.instances)
@@ -146,16 +147,23 @@ class Topology:
         return self._publish((key,), now)
 
     def _is_primary(self, instance: Instance) -> bool:
-        """Return whether an instance is a primary; a lone, unpublished server may be about to get a copy instead."""
+        """Return whether an instance is a primary, so that the loss of its transactions is a rewind.
+
+        A lone server without a role may be about to get a copy instead. While the recorded primary has a source, the
+        record may be behind a switchover, so a member that writes without a source counts too.
+        """
         cluster = self.clusters.get(instance.cluster_id)
-        is_lone = cluster is None or (cluster.instance_count == 1 and not cluster.epoch)
-        return cluster is not None and not is_lone and cluster.primary == instance.key
+        if cluster is None or instance.role is Role.PRIMARY:
+            return cluster is not None
+        if cluster.primary is None:
+            return instance.role is not None and instance.read_only is False and not instance.sources
+        return cluster.instance_count > 1 and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
         """Return an instance as if its reading were not outdated, if it is steady."""
         if not (instance.reading.outdated and instance.steady):
             return instance
-        return instance if self._roles.depend_on(instance) else with_age(instance, outdated=False)
+        return instance if self._left_over.depend_on(instance) else with_age(instance, outdated=False)
 
     def _aged(self, keys: Collection[InstanceKey]) -> Delta:
         """Return the change for instances of which only the age of the reading has changed."""
@@ -244,7 +252,7 @@ class Topology:
         old = outdated_since(read, now, self._limits, pause)
         for instance in list(islice(old, MOST_EXPIRED)):
             reading = freshness.outdated(instance.reading)
-            if not instance.steady or not reading.outdated or self._roles.depend_on(instance):
+            if not instance.steady or not reading.outdated or self._left_over.depend_on(instance):
                 changes.add(self._update(instance, now, reading))
                 continue
             newer = with_age(instance, outdated=True)
@@ -265,7 +273,7 @@ class Topology:
         left = self._membership.forget(key)
         self._graph.remove(key)
         self._comparison.forget(key)
-        self._roles.forget(key)
+        self._left_over.forget(key)
         self._annotations.forget(key)
         self._suspicions.pop(key, None)
         self._trends.pop(key, None)
@@ -279,11 +287,11 @@ class Topology:
         return replace(self._publish(affected, now, touched={*left, *placed}), removed=frozenset({key}))
 
     def set_directory(self, entries: Iterable[DirectoryEntry], now: datetime) -> Delta:
-        """Apply new or changed entries of the primary directory."""
+        """Apply new or changed records of clusters; an instance with another role is a changed one."""
         entries = tuple(entries)
         affected = self._membership.take_entries(entries)
         affected |= self._annotations.take_drains(entries) & self.instances.keys()
-        affected |= self._roles.take(affected & self.instances.keys())
+        affected |= self._left_over.take(affected & self.instances.keys())
         placed = self._membership.place(affected)
         return self._publish(affected, now, touched={*placed, *(entry.cluster_id for entry in entries)})
 
@@ -411,7 +419,7 @@ class Topology:
             self.instances.setdefault(key, Instance(key))
         else:
             self._graph.renew(instance)
-        moved |= self._roles.take((key,))
+        moved |= self._left_over.take((key,))
         if moved:
             touched = self._membership.place(moved)
             return self._publish({key, *moved}, now, raw=instance, reading=reading, touched=touched)
@@ -435,9 +443,9 @@ class Topology:
         self.instances.setdefault(key, Instance(key))
         places = {key, *twins, *(() if old is None else old.sources)} & self.instances.keys()
         touched = self._membership.place(places)
-        if roles := self._roles.take((key,)):
-            touched |= self._membership.place(roles)
-        affected = {key, *twins, *roles, *filter(self._is_misplaced, places)}
+        if moved := self._left_over.take((key,)):
+            touched |= self._membership.place(moved)
+        affected = {key, *twins, *moved, *filter(self._is_misplaced, places)}
         return self._publish(affected, now, raw=instance, reading=reading, touched=touched)
 
     def _is_misplaced(self, key: InstanceKey) -> bool:
@@ -514,6 +522,7 @@ class Topology:
             suspicion=self._suspicions.get(instance.key),
             first_seen_time=self._first_seen(instance, now),
             cluster_id=cluster_id,
+            role=self._membership.role(instance),
             depth=self._membership.depth(instance.key),
             co_primary=co_primary,
             errant_gtid_set=errant.gtids,

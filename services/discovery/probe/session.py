@@ -17,7 +17,6 @@ from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
 from services.discovery.core.rewinds import (
     gtids_at_start,
-    has_restarted,
     needs_log_sizes,
     select_log_head,
     truncated_log_end,
@@ -51,6 +50,7 @@ from services.shared.mysql.replication_status import ContactTimes
 from services.shared.mysql.results import Columns, LazyRows
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import FailureKind, ReadingGap, SuspicionCause
 from services.shared.topology.server import WaitCause
 from services.shared.topology.value import altered

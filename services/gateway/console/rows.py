@@ -14,7 +14,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import cluster_pb2, consensus_pb2, journal_pb2, primary_pb2, registry_pb2
+from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, registry_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -190,7 +190,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
 
 def _roles(cluster: health_pb2.ClusterHealth) -> Row:
     """Return the roles that the replication tree does not show, by endpoint."""
-    roles = {member.endpoint: _word(cluster_pb2.ClusterMember.Role, member.role, "ROLE_") for member in cluster.members}
+    roles = {member.endpoint: _word(topology_pb2.Role, member.role, "ROLE_") for member in cluster.members}
     roles |= {
         member.endpoint: "co-primary" for member in cluster.members if member.server_uuid == cluster.partner != ""
     }

@@ -15,6 +15,7 @@ from msgspec import field
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, Suspicion
+from services.shared.topology.role import Role
 from services.shared.topology.server import (
     FAILED_WRITES,
     CommitWait,
@@ -162,6 +163,8 @@ class Instance(Value, frozen=True):
     upstreams: tuple[ReplicationChannel, ...] = ()
     """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
     has_complete_log: bool = False
+    role: Role | None = None
+    """Its role in the record of its cluster; None = there is no record, or it is not a member. Set by discovery."""
 
     @property
     def address(self) -> InstanceKey | None:

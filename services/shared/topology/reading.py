@@ -6,6 +6,7 @@ import enum
 import errno
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Final
 
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import Value
@@ -24,6 +25,10 @@ class FailureKind(enum.Enum):
     NOT_UNDERSTOOD = "not_understood"
     REFUSED = "refused"
     NAME_NOT_RESOLVED = "name_not_resolved"
+
+
+NO_RESPONSE: Final = (FailureKind.TIMEOUT, FailureKind.UNREACHABLE, FailureKind.LOST, FailureKind.NAME_NOT_RESOLVED)
+"""Failures in which the server has returned nothing, so that it may be down."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,9 @@ from typing import Any
 import grpc
 import pytest
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, journal_pb2_grpc, primary_pb2
+from primacy.topology.v1 import topology_pb2
 
+from services.shared.topology.role import Role
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Watch
 from tests.support.eventually import eventually
@@ -50,8 +52,9 @@ class FakeDirectory(journal_pb2_grpc.JournalServiceServicer):
             epoch=epoch,
             former=former or (),
         )
-        uuids = (instance.server_uuid, *(server.server_uuid for server in primary.former))
-        members = [cluster_pb2.ClusterMember(server_uuid=uuid) for uuid in uuids]
+        roles = {server.server_uuid: topology_pb2.ROLE_DEPOSED for server in primary.former}
+        roles[instance.server_uuid] = topology_pb2.ROLE_PRIMARY
+        members = [cluster_pb2.ClusterMember(server_uuid=uuid, role=role) for uuid, role in roles.items()]
         self._primaries = [journal_pb2.ClusterRecord(primary=primary, members=members)]
         for queue in self._queues:
             queue.put_nowait(journal_pb2.WatchClustersResponse(changed=self._primaries))
@@ -126,7 +129,7 @@ async def test_what_a_recovery_changed_is_read_at_once(
         await eventually(lambda: watch[r1.endpoint].read_only is False and not watch[r1.endpoint].channels, within=3)
         cluster = watch.clusters[CLUSTER_ID]
         assert (cluster.primary, cluster.epoch) == (watch[r1.endpoint].key, 4)
-        assert watch[p.endpoint].cluster_id == CLUSTER_ID
+        assert (watch[p.endpoint].cluster_id, watch[p.endpoint].role) == (CLUSTER_ID, Role.DEPOSED)
 
 
 @pytest.mark.mysql

@@ -20,6 +20,7 @@ from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, Reading, ReadingGap
+from services.shared.topology.role import Role
 from services.shared.topology.server import (
     Flavor,
     GreyState,
@@ -398,6 +399,30 @@ def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> Non
     assert "primacy failover" in remedies[A.PRIMARY_REWOUND]
 
 
+def test_failover_is_not_advised_for_a_rewound_server_that_is_not_the_primary() -> None:
+    rewound = replace(FENCED, role=Role.FENCED, rewind=Rewind(START, f"{MINE}:5-9"))
+    (notice,) = (notice for notice in notices(P, R1, rewound) if notice.kind is A.PRIMARY_REWOUND)
+    assert "primacy failover" not in notice.remedy
+    assert "`primacy rebuild db9:3306`" in notice.remedy
+
+
+@pytest.mark.parametrize(("role", "is_replaced"), [(Role.DEPOSED, True), (Role.REPLICA, False), (None, False)])
+def test_only_its_role_shows_that_a_dead_server_was_replaced(role: Role | None, is_replaced: bool) -> None:
+    (notice,) = notices(P, R1, replace(FORMER, reading=failed_reading(), role=role))
+    assert ("db0:3306 was promoted in its place" in notice.seen) is is_replaced
+
+
+@pytest.mark.parametrize(("top", "kind"), [(FENCED, A.NO_WRITABLE_PRIMARY), (FORMER, A.UNPUBLISHED_WRITER)])
+def test_source_of_the_recorded_primary_is_not_taken_for_the_primary(top: Instance, kind: NoticeKind) -> None:
+    servers = replace(top, role=Role.REPLICA), replace(a_replica(1, source=top.key), role=Role.PRIMARY)
+
+    (notice,) = check_cluster(ClusterView(replace(CLUSTER, primary=None, epoch=2), servers, AROUND))
+
+    assert notice.kind is kind
+    assert f"primary {'is ' * (top is FORMER)}db1:3306" in notice.seen
+    assert notice.remedy.startswith("`primacy blockers`")
+
+
 def test_a_locked_primary_takes_no_writes() -> None:
     (told,) = notices(P, R1, context=judged(FindingKind.LOCKED_SEMI_SYNC_PRIMARY))
     assert (told.kind, told.instance) == (A.NO_WRITABLE_PRIMARY, PRIMARY)
@@ -405,7 +430,7 @@ def test_a_locked_primary_takes_no_writes() -> None:
 
 
 def test_a_replica_that_still_follows_a_replaced_primary_is_told_to_rejoin() -> None:
-    gone = replace(FORMER, reading=failed_reading())
+    gone = replace(FORMER, reading=failed_reading(), role=Role.DEPOSED)
     told = notices(P, gone, R2, a_replica(1, State.FAILING, source=gone.key))
     (left,) = [each for each in told if each.instance == R1.key]
     assert (left.kind, left.remedy) == (A.REPLICA_NOT_RECEIVING, "`primacy rejoin db1:3306`")
@@ -553,7 +578,7 @@ def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None
 
 def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> None:
     cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
-    servers = executed(P, f"{THEIRS}:1-5"), R1, executed(FENCED, f"{THEIRS}:1-9")
+    servers = executed(P, f"{THEIRS}:1-5"), R1, replace(executed(FENCED, f"{THEIRS}:1-9"), role=Role.DIVERGED)
 
     reported = check_cluster(ClusterView(cluster, servers, replace(AROUND, recoveries=[ended()])))
 
@@ -562,8 +587,7 @@ def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> No
 
 
 def test_a_fenced_former_primary_can_rejoin() -> None:
-    context = replace(AROUND, recoveries=[ended()])
-    (told,) = notices(P, R1, FENCED, context=context)
+    (told,) = notices(P, R1, replace(FENCED, role=Role.FENCED))
     assert (told.kind, told.remedy) == (A.CAN_REJOIN, "`primacy rejoin db9:3306`")
     assert f"before {P.key} and has not" in told.seen
 
@@ -589,6 +613,15 @@ def test_the_remedy_is_no_start_that_the_primary_would_refuse(purged: str, advic
     (notice,) = [notice for notice in notices(primary, replica, R2) if notice.kind is A.REPLICA_BROKEN]
 
     assert notice.remedy.startswith(advice)
+
+
+def test_replica_that_its_intermediate_source_would_refuse_is_sent_to_the_primary() -> None:
+    source = replace(executed(R1, f"{THEIRS}:1-9"), purged_gtid_set=f"{THEIRS}:1-6")
+    replica = with_channel(executed(BELOW_R1, f"{THEIRS}:1-5"), io_state=ThreadState.OFF, io_errno=13114)
+
+    (notice,) = notices(executed(P, f"{THEIRS}:1-9"), source, replica)
+
+    assert (notice.kind, notice.remedy) == (A.REPLICA_BROKEN, "`primacy rejoin db2:3306`")
 
 
 def test_a_notice_keeps_its_begin_and_a_new_lag_is_no_change() -> None:

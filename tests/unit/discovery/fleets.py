@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
+from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult, RecordedMember
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor, GroupMember, GroupMemberRole, GroupMemberState, GroupState
 
 START = datetime(2026, 11, 21, 12, 0, tzinfo=UTC)
@@ -25,6 +26,11 @@ def key(name: str) -> InstanceKey:
 def uuid(name: str) -> str:
     """A server UUID that shows whose it is: `p` is ...70, the letter's code."""
     return f"00000000-0000-0000-0000-{name.encode().hex():0>12}"
+
+
+def recorded(**roles: Role) -> tuple[RecordedMember, ...]:
+    """The members of a record, by their short names."""
+    return tuple(RecordedMember(uuid(name), key(name), role) for name, role in roles.items())
 
 
 def at(seconds: float) -> datetime:

@@ -14,8 +14,9 @@ from services.discovery.core.model import DirectoryEntry, ProbeFailure
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind, Reading, ReadingGap
+from services.shared.topology.role import Role
 from services.shared.topology.server import GreyState, ServerSettings, WriteProbeState
-from tests.unit.discovery.fleets import at, instance, key, uuid
+from tests.unit.discovery.fleets import at, instance, key, recorded, uuid
 from tests.unit.discovery.watched_fleet import ScriptedRunner, Watched, run_virtually, settings_for
 
 SLOW = timedelta(milliseconds=500)
@@ -128,7 +129,9 @@ def test_former_primary_that_comes_back_writable_is_not_written_to() -> None:
         runner = ScriptedRunner()
         fleet = (instance("old"), instance("p"), instance("r1", "p"))
         async with Watched(*fleet, settings=with_writes(fleet), writes=runner) as watched:
-            watched.topology.set_directory([DirectoryEntry("c", "", uuid("p"), 2, (uuid("old"),))], at(0))
+            watched.topology.set_directory(
+                [DirectoryEntry("c", "", uuid("p"), 2, recorded(p=Role.PRIMARY, old=Role.DEPOSED))], at(0)
+            )
             runner.asked.clear()
             await asyncio.sleep(6)
             assert set(runner.asked) == {key("p")}

@@ -12,8 +12,9 @@ from services.discovery.core.model import DirectoryEntry, Limits, ProbeDepth
 from services.discovery.core.topology import Topology
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.server import GroupMemberState as S
-from tests.unit.discovery.fleets import REFUSED, at, instance, key, member, result, uuid
+from tests.unit.discovery.fleets import REFUSED, at, instance, key, member, recorded, result, uuid
 from tests.unit.discovery.watched_fleet import Watched, run_virtually
 
 
@@ -68,7 +69,7 @@ def test_cluster_of_a_group_outlives_its_primary() -> None:
 def test_primary_that_its_group_replaced_is_none_though_the_directory_still_names_it() -> None:
     topology = topology_of(*GROUP)
     (cluster_id,) = topology.clusters
-    topology.set_directory([DirectoryEntry(cluster_id, "g", uuid("b"), 1)], at(5))
+    topology.set_directory([DirectoryEntry(cluster_id, "g", uuid("b"), 1, recorded(b=Role.PRIMARY))], at(5))
     topology.apply(result(REFUSED, of="b", at_s=10))
     assert topology.clusters[cluster_id].primary == key("b")  # Nobody has elected another yet.
     for name in "ac":
@@ -80,7 +81,7 @@ def test_primary_that_is_cut_off_from_its_group_is_none_once_the_majority_has_an
     """It responds, is writable and still counts itself as the primary, but none of its commits ends."""
     topology = topology_of(*GROUP)
     (cluster_id,) = topology.clusters
-    topology.set_directory([DirectoryEntry(cluster_id, "g", uuid("b"), 1)], at(5))
+    topology.set_directory([DirectoryEntry(cluster_id, "g", uuid("b"), 1, recorded(b=Role.PRIMARY))], at(5))
     topology.apply(result(cut_off(GROUP[1], "a", "c"), at_s=10))
     assert topology.clusters[cluster_id].primary == key("b")  # The others have not elected another yet.
     for name in "ac":

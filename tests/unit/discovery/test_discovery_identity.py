@@ -10,6 +10,7 @@ import pytest
 from services.discovery.core.model import DirectoryEntry
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.reading import FailureKind, SuspicionCause
+from services.shared.topology.role import Role
 from services.shared.topology.server import (
     Flavor,
     GroupMember,
@@ -19,7 +20,7 @@ from services.shared.topology.server import (
     ServerSettings,
 )
 from services.shared.topology.value import altered
-from tests.unit.discovery.fleets import TIMED_OUT, at, instance, key, uuid
+from tests.unit.discovery.fleets import TIMED_OUT, at, instance, key, recorded, uuid
 from tests.unit.discovery.watched_fleet import Watched, run_virtually
 
 
@@ -104,7 +105,9 @@ def test_server_joins_the_group_of_another_cluster_only_if_that_lists_it(listed:
 def test_replica_of_a_forgotten_primary_of_another_cluster_stays_where_it_was() -> None:
     async def scenario() -> None:
         async with Watched(*FLEET) as watched:
-            watched.topology.set_directory([DirectoryEntry("c", "shop", uuid("p"), 2, (uuid("o"),))], at(1))
+            watched.topology.set_directory(
+                [DirectoryEntry("c", "shop", uuid("p"), 2, recorded(p=Role.PRIMARY, o=Role.DEPOSED))], at(1)
+            )
             claimed = read("x", "elsewhere")
             channel = altered(claimed.channels[0], source_uuid=uuid("o"))
             watched.prober.answers[key("x")] = altered(claimed, channels=(channel,))

@@ -8,7 +8,8 @@ from services.discovery.core.model import DirectoryEntry, Limits, ProbeFailure
 from services.discovery.core.topology import Topology
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
-from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
+from services.shared.topology.role import Role
+from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
 
 STOPPED = instance("n", "p", io=ThreadState.OFF, read_only=False)
 """Takes writes, and still has the channel from its time as a replica of `p`."""
@@ -24,7 +25,8 @@ def seen(*probed: Instance | str, published: str = "") -> Topology:
         outcome: Instance | ProbeFailure = one if isinstance(one, Instance) else REFUSED
         topology.apply(result(outcome, of=one if isinstance(one, str) else "", at_s=number))
     if published:
-        entry = DirectoryEntry(topology.instances[key("n")].cluster_id, "", uuid(published), 1)
+        members = recorded(**{published: Role.PRIMARY})
+        entry = DirectoryEntry(topology.instances[key("n")].cluster_id, "", uuid(published), 1, members)
         topology.set_directory([entry], at(len(probed)))
     return topology
 

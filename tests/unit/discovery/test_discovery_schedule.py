@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.schedule import MOST_PRIMARIES_PER_S, Pace, Schedule
+from services.discovery.core.schedule import MOST_AWAITED_PER_S, MOST_PRIMARIES_PER_S, Pace, Schedule
 from services.discovery.probe_calls import MOST_FULL_PER_S, ProbeCalls
 from services.discovery.settings import DiscoverySettings
 from tests.unit.discovery.fleets import instance, key, result
@@ -71,6 +71,15 @@ def test_dead_instance_is_probed_soon_then_less_and_less_and_as_before_once_it_a
     assert found.next_due_ns() == 5 * S
     found.after_probe(A, 0, answered=False, chance=0.5)
     assert found.next_due_ns() == 1 * S
+
+
+@pytest.mark.parametrize(("count", "wait_s"), [(1, 1), (4 * MOST_AWAITED_PER_S, 4), (20 * MOST_AWAITED_PER_S, 15)])
+def test_silent_members_share_the_probes_of_a_second_up_to_the_back_off(count: int, wait_s: int) -> None:
+    silent, members = schedule(), [key(f"r{number}") for number in range(count)]
+    for _ in range(10):
+        for member in members:
+            silent.after_probe(member, 0, answered=False, chance=0.5, awaited=True)
+    assert silent.next_due_ns() == wait_s * S
 
 
 def test_back_off_never_ends_below_the_poll_period() -> None:

@@ -18,10 +18,11 @@ from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import reading_update_of, renewed
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor, MariadbGtidState
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
-from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
+from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
 
 LIMITS = Limits(poll=timedelta(seconds=5), grace=timedelta(seconds=1))
 P, R1, R2, R3 = instance("p"), instance("r1", "p"), instance("r2", "p"), instance("r3", "r2")
@@ -126,7 +127,9 @@ def test_what_was_remembered_is_there_before_the_first_probe() -> None:
 
 def test_directory_gives_the_id_that_all_nodes_share() -> None:
     topology = topology_of(instance("r1"), instance("r2", "r1"))
-    delta = topology.set_directory([DirectoryEntry("shared", "orders", uuid("r1"), 7, (uuid("p"),))], at(10))
+    delta = topology.set_directory(
+        [DirectoryEntry("shared", "orders", uuid("r1"), 7, recorded(r1=Role.PRIMARY, p=Role.DEPOSED))], at(10)
+    )
     assert set(delta.changed) == {key("r1"), key("r2")}
     (cluster,) = topology.clusters.values()
     assert (cluster.cluster_id, cluster.alias, cluster.epoch) == ("shared", "orders", 7)
@@ -146,7 +149,9 @@ def test_of_several_tops_the_published_one_is_the_primary() -> None:
     topology = topology_of(P, R1)
     topology.apply(result(instance("r1"), at_s=10))
     assert topology.clusters[P_CLUSTER].primary is None
-    topology.set_directory([DirectoryEntry(P_CLUSTER, "", uuid("r1"), 2, (uuid("p"),))], at(11))
+    topology.set_directory(
+        [DirectoryEntry(P_CLUSTER, "", uuid("r1"), 2, recorded(r1=Role.PRIMARY, p=Role.DEPOSED))], at(11)
+    )
     assert topology.clusters[P_CLUSTER].primary == key("r1")
     assert topology.clusters[P_CLUSTER].epoch == 2
 
@@ -467,4 +472,4 @@ def test_detached_replica_beside_a_pair_of_co_primaries_is_not_the_primary() -> 
     members = [*(altered(server, co_primary=True) for server in pair), instance("r", read_only=True)]
     members = [altered(server, reading=altered(server.reading, last_check_valid=True)) for server in members]
 
-    assert primary_of(members, DirectoryEntry("id", "shop", uuid("p"), 1)) is None
+    assert primary_of(members, DirectoryEntry("id", "shop", uuid("p"), 1, recorded(p=Role.PRIMARY))) is None

@@ -13,7 +13,7 @@ from services.gateway.directory import PublishedPrimary
 from services.gateway.evidence import doubt_about
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-PRIMARY = PublishedPrimary("c1", "shop", "p:3306", 2, frozenset({"former:3306"}))
+PRIMARY = PublishedPrimary("c1", "shop", "p:3306", 2)
 
 
 def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **facts: Any) -> pb.Instance:
@@ -41,9 +41,12 @@ def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **fa
         pytest.param([server("b", silent_s=2, log_bin=False)], True, id="no-binary-log"),
         pytest.param([server("a"), server("b", "")], False, id="promoted"),
         pytest.param([server("a"), server("b", io="OFF", channels_left_over=True)], False, id="promoted-with-channel"),
-        pytest.param([server("former", "", silent_s=2)], True, id="dead-former-primary"),
-        pytest.param([server("former", "", read_only=True)], True, id="fenced-former-primary"),
-        pytest.param([server("a"), server("former", silent_s=2)], False, id="rejoined-former-primary"),
+        pytest.param([server("former", "", silent_s=2, role=pb.ROLE_DEPOSED)], True, id="dead-former-primary"),
+        pytest.param([server("former", "", silent_s=2, role=pb.ROLE_CLAIMED)], False, id="being-promoted"),
+        pytest.param([server("former", "", read_only=True, role=pb.ROLE_FENCED)], True, id="fenced-former-primary"),
+        pytest.param(
+            [server("a"), server("former", silent_s=2, role=pb.ROLE_FENCED)], False, id="rejoined-former-primary"
+        ),
         pytest.param([server("a", "", group=pb.GroupState(name="g"))], True, id="galera"),
     ],
 )

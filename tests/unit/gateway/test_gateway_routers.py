@@ -27,7 +27,7 @@ class Group:
     def __init__(self) -> None:
         self.now_s = self.drain_s = 0.0
         self.next_change = asyncio.Event()
-        self.primary = PublishedPrimary("c1", "shop", DB1, 1, frozenset())
+        self.primary = PublishedPrimary("c1", "shop", DB1, 1)
         self.first, self.second = Routers(self, lambda: self.now_s), Routers(self, lambda: self.now_s)
 
     def primary_of(self, cluster: str) -> PublishedPrimary | None:

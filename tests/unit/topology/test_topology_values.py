@@ -53,6 +53,7 @@ from services.shared.topology.reading import (
     SuspicionCause,
 )
 from services.shared.topology.requests import key_from_request
+from services.shared.topology.role import Role
 from services.shared.topology.server import (
     CommitWait,
     Flavor,
@@ -303,6 +304,7 @@ FULL = Instance(
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
     has_complete_log=True,
+    role=Role.REPLICA,
     process=1_790_000_000,
     downtime=Downtime("me", "upgrade", NOW, is_drain=True),
     group=GroupState(

@@ -18,6 +18,7 @@ from services.shared.mysql.extra_transactions import extra_of, written_as_replic
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 SetT = TypeVar("SetT", MysqlGtidSet, MariadbGtidSet)
@@ -74,7 +75,7 @@ def _joined(*sets: str) -> str:
 
 def lost_transactions(view: ClusterView) -> Iterator[Seen]:
     """Yield each former primary with transactions that the current primary lacks."""
-    present = view.primary
+    present = view.recorded_primary
     for server, claim in open_claims(view.context.recoveries).items():
         former = next(
             (instance for instance in view.in_order() if server in (instance.server_uuid, str(instance.key))), None
@@ -122,8 +123,12 @@ def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: s
 
 
 def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
-    """Yield each server whose position went backwards while it was the primary."""
-    for server in view.in_order():
+    """Yield each server whose position went backwards while it was the primary.
+
+    The present primary comes first and alone: until its rewind is acknowledged, no other server can be rebuilt.
+    """
+    primary = view.recorded_primary
+    for server in (primary,) if primary is not None and primary.rewind is not None else view.in_order():
         if (rewind := server.rewind) is None:
             continue
         text = "its position went backwards, as after a restore"
@@ -131,6 +136,8 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         if rewind.reused or not rewind.gtid_set:
             text += "; replicas may have other rows at the same position"
             first = "do not just start replication: compare the data, and back up the servers that differ"
+        elif server.role not in (None, Role.PRIMARY):
+            first = "it is not the primary, so keep it read-only"
         else:
             first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
             first += " the loss"
@@ -140,9 +147,7 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
 
 def _rebuilds_after(rewound: Instance, rewind: Rewind, view: ClusterView) -> str:
     """Return the rebuilds that end a rewind. No finding names them later: GTIDs that are used again look equal."""
-    # A power cut can restore its channel from its fenced predecessor, which is then merely the top of the tree.
-    has_restored_channel = view.primary is not None and view.primary.read_only and view.primary.key in rewound.sources
-    primary = rewound.key if has_restored_channel else view.cluster.primary or rewound.key
+    primary = (view.recorded_primary or rewound).key
     others = [server for server in view.in_order() if server.key not in (primary, rewound.key)]
     if primary != rewound.key:  # Its replicas may have received the second use of its GTIDs before they were moved.
         differing = [rewound, *(others if rewind.reused else ())]

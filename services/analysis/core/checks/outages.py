@@ -25,6 +25,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.remedy import durability_command, return_without_gtids
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor, GroupMemberState, GroupState
 from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
@@ -60,7 +61,7 @@ _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 
 
 _SEE_BLOCKERS: Final = "`primacy blockers` compares the servers, and shows what can be done"
-"""Which server has the role of the primary is in the record of the cluster, which only recovery has."""
+"""Only recovery can tell what a change of the primary would lose, and whether its guards allow one."""
 
 
 def _answer(instance: Instance, name: str = "it") -> str:
@@ -82,7 +83,7 @@ def no_writer(view: ClusterView) -> Iterator[Seen]:
         return  # It is alive, and may accept writes.
     if view.cluster.epoch == 0 and len(view.instances) < 2:
         return
-    first = view.primary or next((instance for instance in view.in_order() if not instance.sources), None)
+    first = view.recorded_primary or next((instance for instance in view.in_order() if not instance.sources), None)
     first = first or next(iter(view.in_order()), None)
     if first is not None and first.reading.last_seen_time is not None and first.read_only is not None:
         cause, remedy = _why_no_writer(view, first)
@@ -118,12 +119,15 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
+    if first.sources and not all(view.sources.values()):
+        return f"its primary {first.key} replicates from {first.sources[0]}", _SEE_BLOCKERS
     if first.sources:
         promote = f"`primacy failover {view.name}` promotes one"
         return "every server of the cluster is a replica", f"{_SEE_BLOCKERS}; or {promote}"
     if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
         return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
-    if any(_may_have_more(server, first) for server in view.in_order()) and view.cluster.epoch:
+    may_lack = first is not view.primary or any(_may_have_more(server, first) for server in view.in_order())
+    if may_lack and view.cluster.epoch:
         return f"{first.key} is read-only, and may lack transactions of other servers", _SEE_BLOCKERS
     return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
 
@@ -152,7 +156,7 @@ def several_primaries(view: ClusterView) -> Iterator[Seen]:
     single = [primary for primary in primaries if primary.group is None or primary.group.single_primary is not False]
     if len(primaries) < 2 or not single:
         return
-    right = view.cluster.primary
+    right = view.recorded_primary.key if view.recorded_primary is not None else None
     names = names_of([primary.key for primary in primaries])
     for primary in single:
         if primary.key != right:
@@ -164,8 +168,8 @@ def several_primaries(view: ClusterView) -> Iterator[Seen]:
 
 def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
     """Report writers besides the published primary; a replica that only lacks `read_only` is not one."""
-    primary = view.primary
-    if primary is None or view.cluster.epoch == 0:
+    primary = view.recorded_primary
+    if primary is None or primary.co_primary or view.cluster.epoch == 0:
         return
     for server in view.in_order():
         if server.key == primary.key or not server.takes_writes or server.group is not None:
@@ -194,16 +198,13 @@ def down(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, _answer(instance), f"remove the cause that the error names; {forget}")
         elif instance.reading.last_seen_time is None:
             yield Seen(instance.key, f"{_answer(instance)}, and never did", f"check its address; {forget}")
-        elif _was_replaced(instance, view):
+        elif instance.role in REPLACED and not instance.sources and view.recorded_primary is not None:
             start = view.after_upgrade(instance, f"start mysqld at {instance.key} with its data")
             remedy = f"{start}; if it does not rejoin by itself: `primacy rejoin {instance.key}`; {forget}"
-            yield Seen(instance.key, f"{_answer(instance)}; {view.cluster.primary} was promoted in its place", remedy)
+            description = f"{_answer(instance)}; {view.recorded_primary.key} was promoted in its place"
+            yield Seen(instance.key, description, remedy)
         else:
             yield Seen(instance.key, _answer(instance), f"start mysqld at {instance.key}; {forget}")
-
-
-def _was_replaced(instance: Instance, view: ClusterView) -> bool:
-    return not instance.sources and view.cluster.primary not in (None, instance.key)
 
 
 def refused(view: ClusterView) -> Iterator[Seen]:
@@ -335,7 +336,7 @@ def broken(view: ClusterView) -> Iterator[Seen]:
             remedy = f"do not start it: the position of {source.key} went backwards, so their rows may differ"
         elif number in BINLOG_UNAVAILABLE and thread == "receiver":
             remedy += f"; or {rebuild}, if its source lacks what it needs"
-            if source is not None and source is view.active_primary and _cannot_serve(source, replica):
+            if source is not None and _is_working_source(source, view) and _cannot_serve(source, replica):
                 remedy = _way_back(replica, None, view)
         elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
             remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
@@ -344,10 +345,17 @@ def broken(view: ClusterView) -> Iterator[Seen]:
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
 
 
-def _cannot_serve(primary: Instance, replica: Instance) -> bool:
-    """Return whether positions show that a working primary refuses a replica again; MariaDB needs its last GTID."""
-    is_ahead = replica.flavor is Flavor.MARIADB and extra_of(replica, primary)
-    return primary.leads and bool(is_ahead or why_cannot_catch_up(replica, primary))
+def _is_working_source(source: Instance, view: ClusterView) -> bool:
+    """Return whether a source is the writable primary, or replicates in a cluster that has one."""
+    primary = view.active_primary
+    is_intermediate = source.reading.last_check_valid and source.replicating
+    return primary is not None and primary.leads and (source is primary or is_intermediate)
+
+
+def _cannot_serve(source: Instance, replica: Instance) -> bool:
+    """Return whether positions show that a source refuses a replica again; MariaDB needs its last GTID."""
+    is_ahead = replica.flavor is Flavor.MARIADB and extra_of(replica, source)
+    return bool(is_ahead or why_cannot_catch_up(replica, source))
 
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
@@ -369,9 +377,9 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
         if channel.io_state is ThreadState.ON or _error(channel)[0]:
             continue
         if source is not None and source.reading.has_failed:
-            if not _was_replaced(source, view):
+            if source.role not in REPLACED or view.recorded_primary is None:
                 continue  # The problem is its source, which has its own notice.
-            description = f"it still replicates from {source.key}, not from the new primary {view.cluster.primary}"
+            description = f"it still replicates from {source.key}, not from the new primary {view.recorded_primary.key}"
             remedy = _way_back(replica, source, view)
         elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
             description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
@@ -418,7 +426,7 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     end = top.key if top is not None else view.sources[replica.key][0]
     if top is None or top.reading.has_failed:
         why, first = "does not respond", f"start mysqld at {end}, or "
-    elif _was_replaced(top, view):
+    elif not top.sources:
         why, first = f"does not replicate from the primary {primary.key}", ""
     else:
         why, first = f"receives nothing from the primary {primary.key}", f"repair replication at {end}, or "
@@ -500,29 +508,35 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
             yield Seen(primary.key, f"if it fails now, no server can take over: {why}", remedy)
 
 
-def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, bool]]:
-    """Yield the servers that respond, accept no writes and have no source, and whether each is a former primary."""
-    former = {recovery.failed_server_uuid for recovery in view.context.recoveries if recovery.failed_server_uuid}
+def _read_only_without_source(view: ClusterView) -> Iterator[Instance]:
+    """Yield the servers beside a working primary that respond, accept no writes and have no source."""
     if view.active_primary is None or not view.active_primary.leads:
         return
     for instance in view.in_order():
         if instance.key == view.cluster.primary or view.sources[instance.key] or instance.leads:
             continue
         if instance.reading.last_check_valid and instance.group is None:
-            yield instance, instance.server_uuid in former and not instance.channels
+            yield instance
+
+
+def _awaits_rejoin(instance: Instance) -> bool:
+    return instance.role in REPLACED and not instance.channels
 
 
 def can_rejoin(view: ClusterView) -> Iterator[Seen]:
-    for instance, was_primary in _read_only_without_source(view):
-        if was_primary and not view.only_on(instance):  # Errant transactions have their own notice.
+    for instance in filter(_awaits_rejoin, _read_only_without_source(view)):
+        if not view.only_on(instance):  # Errant transactions have their own notice.
             assert view.active_primary is not None
-            description = f"it was the primary before {view.active_primary.key} and has not replicated since then"
+            primary = view.active_primary.key
+            description = f"it was the primary before {primary} and has not replicated since then"
+            if instance.role in (Role.DIVERGED, Role.COPYING):
+                description = f"it has the role `{instance.role.value}`, and does not replicate from {primary}"
             yield Seen(instance.key, description, _way_back(instance, None, view))
 
 
 def detached(view: ClusterView) -> Iterator[Seen]:
-    for instance, was_primary in _read_only_without_source(view):
-        if was_primary:
+    for instance in _read_only_without_source(view):
+        if _awaits_rejoin(instance):
             continue
         if instance.channels:
             source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)

@@ -1,0 +1,64 @@
+"""Compares the mysqld processes of readings, to find restarts and to tell servers apart. Pure.
+
+`Instance.process` names a process exactly. Uptimes are compared only if a server does not report it, as without the
+performance schema: they are whole seconds, and relate to the clock of the node that read them.
+"""
+
+from __future__ import annotations
+
+import enum
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.shared.topology.instance import Instance
+
+_ROUNDING: Final = timedelta(seconds=2)
+"""Tolerance for an uptime, which is in whole seconds."""
+_START_SLACK: Final = timedelta(seconds=3)
+"""Tolerance for the start times that two readings of the same process show."""
+
+
+class ProcessMatch(enum.Enum):
+    """Whether a reading is from a given process."""
+
+    SAME = "same"
+    OTHER = "other"
+    UNKNOWN = "unknown"
+
+
+def match_process(reading: Instance, process: int) -> ProcessMatch:
+    """Compare the process of a reading with an earlier `Instance.process`, such as a recorded one; 0 = not known."""
+    if not reading.process or not process:
+        return ProcessMatch.UNKNOWN
+    return ProcessMatch.SAME if reading.process == process else ProcessMatch.OTHER
+
+
+def match_readings(first: Instance, second: Instance) -> ProcessMatch:
+    """Compare the processes of two readings by their starts. Processes of different hosts can start in one second."""
+    if (exact := match_process(second, first.process)) is not ProcessMatch.UNKNOWN:
+        return exact
+    first_start, second_start = _start_time(first), _start_time(second)
+    if first_start is None or second_start is None:
+        return ProcessMatch.UNKNOWN
+    return ProcessMatch.SAME if abs(first_start - second_start) <= _START_SLACK else ProcessMatch.OTHER
+
+
+def has_restarted(old: Instance, new: Instance) -> bool:
+    """Return whether a server is known to have started between two readings."""
+    if (exact := match_process(new, old.process)) is not ProcessMatch.UNKNOWN:
+        return exact is ProcessMatch.OTHER
+    if old.uptime is None or new.uptime is None or old.gtid_read_time is None or new.gtid_read_time is None:
+        return False
+    elapsed = new.gtid_read_time - old.gtid_read_time
+    return new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
+
+
+def started_after_reading(later: Instance, earlier: Instance) -> bool:
+    """Return whether the process of one reading is known to have started after another reading was taken."""
+    start_time, read_time = _start_time(later), earlier.gtid_read_time
+    return start_time is not None and read_time is not None and start_time > read_time
+
+
+def _start_time(reading: Instance) -> datetime | None:
+    read_time, uptime = reading.gtid_read_time, reading.uptime
+    return None if read_time is None or uptime is None else read_time - uptime
