@@ -13,7 +13,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
 from services.recovery.core.cluster import declarations, standby_declarations
 from services.recovery.core.cluster.declarations import Declaration
-from services.recovery.core.cluster.record import REPLACED, ClusterRecord, MemberRecord, Pause, RecordUpdate, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.cluster.standbys import Standby, servers_in, standbys_of, tops_of
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -35,6 +35,7 @@ from services.shared.runtime.system import new_uuid
 from services.shared.topology.channel import UpstreamState
 from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.upstreams import channel_of
 
 _AGAIN_S: Final = 0.05

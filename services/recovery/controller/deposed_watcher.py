@@ -18,13 +18,14 @@ from types import TracebackType
 from typing import Final, Self
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.record import ClusterRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import Step
 from services.recovery.core.steps.fence import lock_out_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,7 @@ from services.recovery.controller.new_recoveries import (
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
-from services.recovery.core.cluster.record import ClusterRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
 from services.recovery.core.cluster.standbys import successor_in
 from services.recovery.core.engine.dry_run import plan
@@ -70,6 +70,7 @@ from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 _RECONCILIATION_S: Final = 3.0

@@ -20,7 +20,7 @@ from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import complete_fence, rescue
 from services.recovery.core.cluster.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
@@ -40,6 +40,7 @@ from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)

@@ -17,7 +17,6 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.healing import lost_nothing
-from services.recovery.core.cluster.record import Role
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
@@ -30,6 +29,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.remedy import actions_of
+from services.shared.topology.role import Role
 
 _NEWS_FOR: Final = timedelta(days=1)
 """How long a promotion is part of the story."""

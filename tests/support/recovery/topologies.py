@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, ReplacedPrimary, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, ReplacedPrimary
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import Plan, PromotionCandidate
@@ -20,6 +20,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor, SemiSync
 from services.shared.topology.snapshot import Cluster as DiscoveredCluster
 from services.shared.topology.snapshot import TopologySnapshot

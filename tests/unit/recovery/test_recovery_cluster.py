@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.record import Role
+from services.shared.topology.role import Role
 from tests.support.recovery.topologies import NOW, READ, P, cluster_of, key, primary, record_of, replica, uuid
 
 UP, A, B = primary(reading=READ), replica("a"), replica("b")

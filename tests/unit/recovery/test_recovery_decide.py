@@ -11,7 +11,7 @@ import pytest
 
 from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
@@ -20,6 +20,7 @@ from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.role import Role
 from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node

@@ -10,13 +10,14 @@ import pytest
 
 from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
 from services.recovery.core.cluster.healing import healed_promotions
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, gtids, key, primary, replica, uuid
 
 WRITER = primary(reading=READ, process=11)

@@ -9,7 +9,7 @@ from typing import Any, Final
 import pytest
 
 from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
-from services.recovery.core.cluster.record import MemberRecord, Pause, Role
+from services.recovery.core.cluster.record import MemberRecord, Pause
 from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
@@ -17,6 +17,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
+from services.shared.topology.role import Role
 from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, record_of
 from tests.support.registry_items import downtime_item, policy_item, setting_item, written
 

@@ -10,12 +10,13 @@ from primacy.recovery.v1 import cluster_pb2
 
 from services.recovery.api.cluster_server import ClusterServicer
 from services.recovery.controller.declarations import Declarations
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.standby_declarations import needing_copy, replacement
 from services.recovery.core.model.errors import DeclarationRefused
 from services.shared.runtime import roles
 from services.shared.runtime.authorization import RoleMissing
 from services.shared.runtime.callers import Caller, set_caller
+from services.shared.topology.role import Role
 from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, replica, uuid
 
 PRIMARY, DETACHED = primary(reading=READ), replace(replica("a", 101), channels=())

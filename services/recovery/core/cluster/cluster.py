@@ -16,12 +16,13 @@ from functools import cached_property
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import REPLACED, ClusterRecord, EffectKind, MemberRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 

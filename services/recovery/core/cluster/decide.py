@@ -19,7 +19,6 @@ from services.recovery.core.cluster.directory import importing_writer, sole_writ
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.members import DecisionInput, Members
-from services.recovery.core.cluster.record import REPLACED, Role
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.cluster.standbys import standby_calls
 from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
@@ -33,6 +32,7 @@ from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 
 
 def decide(state: DecisionInput) -> Decision:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind
@@ -20,6 +20,7 @@ from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.upstreams import channel_of, described, options_of, why_immovable
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)

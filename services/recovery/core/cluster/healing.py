@@ -10,11 +10,12 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import ClusterRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
+from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)
 MOST_PER_HOUR: Final = 3

@@ -5,12 +5,13 @@ from __future__ import annotations
 import errno
 from dataclasses import dataclass
 
-from services.recovery.core.cluster.record import MemberRecord, Role
+from services.recovery.core.cluster.record import MemberRecord
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 
 @dataclass(slots=True)

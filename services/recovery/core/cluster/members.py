@@ -12,7 +12,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.decision import Action, Row, Wait
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.notes import unread_identity
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import Situation, sources_above
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
@@ -27,6 +27,7 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 _SILENCE: Final = timedelta(seconds=10)
 """A primary without a replica that could confirm its failure counts as failed after this time."""

@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import REPLACED, ClusterRecord, MemberRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
@@ -21,6 +21,7 @@ from services.recovery.core.steps.catalogue import command_class
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 
 UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
 """The next try of a procedure that an operator has cancelled."""

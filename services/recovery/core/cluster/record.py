@@ -5,31 +5,14 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import Final
 
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.channel import Upstream
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
-
-
-class Role(enum.Enum):
-    """What a server is in its cluster; described in `cluster.proto`."""
-
-    PRIMARY = "primary"
-    REPLICA = "replica"
-    CLAIMED = "claimed"
-    DEPOSED = "deposed"
-    FENCED = "fenced"
-    DIVERGED = "diverged"
-    COPYING = "copying"
-    LEFT = "left"
-
-
-REPLACED: Final = (Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING)
-"""Roles in which a server must not take writes, and must not be a source."""
 
 
 @dataclass(frozen=True, slots=True)

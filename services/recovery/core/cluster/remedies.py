@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.members import Members
-from services.recovery.core.cluster.record import Role
 from services.recovery.core.cluster.registry_gates import Closed
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.finding import BlockerKind
@@ -17,6 +16,7 @@ from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import durability_command, return_without_gtids
+from services.shared.topology.role import Role
 
 
 def of_two_writers(members: Members, primary: Member, rival: Member) -> tuple[str, str]:

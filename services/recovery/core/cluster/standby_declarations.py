@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.declarations import Declaration, branch_of
-from services.recovery.core.cluster.record import REPLACED, ClusterRecord, MemberRecord, RecordUpdate, Role
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.cluster.situation import silence
 from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
@@ -16,6 +16,7 @@ from services.recovery.core.servers.replicate_from import has_filters, why_not_r
 from services.shared.mysql.extra_transactions import extra_of, newest_by_server, why_cannot_catch_up
 from services.shared.topology.instance import Instance, is_endpoint
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 

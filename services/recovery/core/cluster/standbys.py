@@ -14,7 +14,7 @@ from services.recovery.core.candidates.eligibility import why_no_source
 from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.members import Members
-from services.recovery.core.cluster.record import REPLACED, ClusterRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
@@ -25,6 +25,7 @@ from services.shared.registry.policy import Mode
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 

@@ -8,10 +8,10 @@ from dataclasses import replace
 from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.members import Members
-from services.recovery.core.cluster.record import Role
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.topology.channel import Upstream, UpstreamState
+from services.shared.topology.role import Role
 from services.shared.topology.upstreams import channel_of, is_stopped_by_hand, options_of
 
 

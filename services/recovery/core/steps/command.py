@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import ClassVar, Protocol
 
-from services.recovery.core.cluster.record import EffectKind, Role
+from services.recovery.core.cluster.record import EffectKind
 from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
@@ -21,6 +21,7 @@ from services.recovery.core.steps.operations import Operations, SetSemiSync, dia
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.record import REPLACED, Role
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
@@ -16,6 +15,7 @@ from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.steps.operations import AllowDonor, Clone, Operations, PersistReadOnly, SetReadOnly
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED, Role
 
 
 class DataCommand(Command):

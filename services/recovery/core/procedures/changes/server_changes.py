@@ -10,7 +10,6 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from services.recovery.core.cluster.record import Role
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.procedures.changes.context import ChangeContext
@@ -32,6 +31,7 @@ from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
+from services.shared.topology.role import Role
 
 
 def plan_purge(context: ChangeContext) -> ChangePlan:

@@ -17,7 +17,6 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.cluster.record import Role
 from services.recovery.core.cluster.situation import instance_of, silence
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import WorkRefused
@@ -44,6 +43,7 @@ from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChan
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import durability_command
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 DEFAULT_DOWNTIME: Final = timedelta(hours=12)

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import ClusterRecord, Role
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
@@ -17,6 +17,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 
