@@ -16,6 +16,7 @@ import typer
 
 from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_grants
 from docs.reference.benchmarks import benchmarks_page
+from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.wrap import GENERATED_MARK
 from services.ctl.app import app
 from services.ctl.configuration import KINDS, SETTINGS, default_of
@@ -164,6 +165,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
 if __name__ == "__main__":
     for path in GRANTING_FILES:
         path.write_text(with_current_grants(path.read_text(encoding="utf-8")), encoding="utf-8")
+    ROLES_PAGE.write_text(with_current_decision(ROLES_PAGE.read_text(encoding="utf-8")), encoding="utf-8")
     for name, page in PAGES.items():
         (HERE / name).write_text(page(), encoding="utf-8")
         sys.stdout.write(f"{(HERE / name).resolve().relative_to(HERE.resolve().parents[1])}\n")

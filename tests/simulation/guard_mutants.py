@@ -44,6 +44,12 @@ def mutations(tree: ast.Module) -> Iterator[str]:
                 node.test = ast.Constant(value)
                 yield f"{condition.lineno}: `{ast.unparse(condition)}` is {value}"
             node.test = condition
+        elif isinstance(node, ast.match_case) and node.guard is not None:
+            guard = node.guard
+            for value in (True, False):
+                node.guard = ast.Constant(value)
+                yield f"{guard.lineno}: `{ast.unparse(guard)}` is {value}"
+            node.guard = guard
         elif isinstance(node, ast.BoolOp | ast.comprehension):
             clauses = node.values if isinstance(node, ast.BoolOp) else node.ifs
             for place, clause in enumerate(list(clauses)):

@@ -138,7 +138,7 @@ def assert_whole(fleet: Fleet, primaries: Collection[Server]) -> None:
     fleet.checker.check_whole(cluster)
 
 
-@case(WRITABLE, Row.FAILED, Row.DEPOSED, Row.REJOIN)
+@case(WRITABLE, Row.FAILED, Row.DEPOSED, Row.OTHER_WRITER, Row.OTHER_SERVER, Row.REINSTALLED)
 async def primary_returns_empty_in_the_hour_after_a_failover(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     await inject(fleet, Action.KILL, cluster.members[0], 4)
@@ -166,7 +166,7 @@ async def former_primary_becomes_the_primary_of_another_cluster(fleet: Fleet) ->
     assert (roles(fleet), recoveries(fleet, RecoveryKind.FORMER_PRIMARY)) == ({"r1": "primary", "r2": "replica"}, [])
 
 
-@case(WRITABLE, Row.PROMOTED_BY_HAND, Row.RESTARTED_BESIDE_CLAIM, Row.ADOPT)
+@case(WRITABLE, Row.PROMOTED_BY_HAND, Row.BESIDE_RIVAL, Row.ADOPT)
 async def replica_is_promoted_while_all_nodes_are_down(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     p, r1, _ = cluster.members
@@ -211,7 +211,7 @@ async def promoted_server_restarts_and_a_replica_of_its_predecessor_returns_firs
     assert roles(fleet) == {"p": "deposed", "r1": "primary", "r2": "replica"}
 
 
-@case(SEMI_SYNC, Row.REBUILD)
+@case(SEMI_SYNC, Row.NEEDS_REBUILD)
 async def record_outlasts_the_journal(fleet: Fleet) -> None:
     """A half-copied server does not rejoin, and the last commits of a dead primary are known to be unacknowledged."""
     p, r1, r2, *_ = fleet.clusters[0].members
@@ -277,7 +277,7 @@ async def replica_of_a_strict_cluster_is_forgotten_only_once_it_has_stopped(flee
     assert cluster.published in (r1, r2)
 
 
-@case(READ_ONLY, Row.TWO_WRITERS)
+@case(READ_ONLY, Row.BRANCH, Row.RIVAL)
 async def branch_that_was_cut_off_on_purpose_becomes_a_cluster(fleet: Fleet) -> None:
     p, _, r2 = fleet.clusters[0].members
     await inject(fleet, Action.SPLIT, r2)
@@ -316,7 +316,7 @@ async def blank_server_is_cloned_into_a_cluster_without_an_alarm(fleet: Fleet) -
     assert (roles(fleet)["n"], len(recovery_node(fleet).state.primaries)) == ("replica", 1)
 
 
-@case(READ_ONLY, Row.HANDS_OFF, Row.PROMOTED_BY_HAND, Row.CLAIM_ENDED)
+@case(READ_ONLY, Row.PROMOTED_BY_HAND, Row.CLAIM_ENDED)
 async def promotion_by_hand_is_taken_back_during_a_pause(fleet: Fleet) -> None:
     p, r1, _ = fleet.clusters[0].members
     await run(fleet, f"pause {p.key}")
@@ -329,7 +329,7 @@ async def promotion_by_hand_is_taken_back_during_a_pause(fleet: Fleet) -> None:
     set_read_only(r1, "ON")
     await wait(fleet, 6)
 
-    assert roles(fleet) == {"p": "primary", "r1": "deposed", "r2": "replica"}
+    assert roles(fleet) == {"p": "primary", "r1": "left", "r2": "replica"}
 
 
 @case(READ_ONLY, has_failover_hook=True)
@@ -394,7 +394,7 @@ async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
     assert fleet.clusters[0].published in replicas
 
 
-@case(READ_ONLY, Row.READ_ONLY)
+@case(READ_ONLY, Row.REPORTED)
 async def primary_that_was_made_read_only_is_reopened_only_by_policy(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
     set_read_only(p, "ON")
@@ -406,7 +406,7 @@ async def primary_that_was_made_read_only_is_reopened_only_by_policy(fleet: Flee
     assert_whole(fleet, [p])
 
 
-@case(replace(READ_ONLY, topology="p@dc1 -> r1@dc2(r2@dc3)"), Row.DEAD_SOURCE)
+@case(replace(READ_ONLY, topology="p@dc1 -> r1@dc2(r2@dc3)"), Row.REPORTED)
 async def replica_of_a_dead_replica_is_relocated(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     r1.kill()

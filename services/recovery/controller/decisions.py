@@ -13,9 +13,8 @@ from typing import Final
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
 from services.recovery.core.cluster.decide import decide
-from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
+from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.cluster.gates import gate_states, gates_of
-from services.recovery.core.cluster.members import DecisionInput
 from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.engine.dry_run import plan

@@ -91,7 +91,7 @@ class Declarations:
             if not record.is_paused(utc_now()):
                 return Outcome(record.cluster_id, Declaration(("the cluster is not paused",)), record)
             declaration = declarations.resumption(record, await self._read(record))
-            _require_acceptance(declaration, accepted=accept_loss or dry_run)
+            _require_acceptance(record, declaration, accepted=accept_loss or dry_run)
             return await self._apply(record, declaration, owner, dry_run=dry_run)
 
         return await self._repeating(attempt)
@@ -117,7 +117,7 @@ class Declarations:
             declaration = replace(declaration, effects=tuple(dict.fromkeys(effects)))
             if declaration.primary is not None:
                 self._require_fence(record, servers)
-            _require_acceptance(declaration, accepted=accept_loss or dry_run, stopped=stopped)
+            _require_acceptance(record, declaration, accepted=accept_loss or dry_run, stopped=stopped)
             rivals = [other.key for other in servers if other.leads and other.key not in (server.key, *stopped)]
             if dry_run or declaration.primary is None or not rivals:
                 return await self._apply(record, declaration, owner, dry_run=dry_run)
@@ -569,7 +569,10 @@ def _find(servers: Sequence[Instance], key: InstanceKey) -> Instance:
     return next(server for server in servers if server.key == key)
 
 
-def _require_acceptance(declaration: Declaration, *, accepted: bool, stopped: Sequence[InstanceKey] = ()) -> None:
-    if declaration.primary is not None and declaration.abandoned and not accepted:
+def _require_acceptance(
+    record: ClusterRecord, declaration: Declaration, *, accepted: bool, stopped: Sequence[InstanceKey] = ()
+) -> None:
+    if declaration.abandoned and not accepted:
+        primary = record.endpoint if declaration.primary is None else declaration.primary.key
         abandoned = {str(key): gtid_set for key, gtid_set in declaration.abandoned.items()}
-        raise LossNotAccepted(str(declaration.primary.key), abandoned, ", ".join(map(str, stopped)))
+        raise LossNotAccepted(str(primary), abandoned, ", ".join(map(str, stopped)))

@@ -3,10 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NoReturn
 
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, parse_gtid_set
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
+
+
+class _WithoutTruthValue:
+    """`not surplus` would take unknown for none, so a comparison must be matched."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("a comparison of servers has no truth value: match on Same, Has and Unknown")
+
+
+@dataclass(frozen=True, slots=True)
+class Same(_WithoutTruthValue):
+    """A server provably has nothing that the other one lacks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Has(_WithoutTruthValue):
+    """A server has at least these transactions, which the other one lacks."""
+
+    transactions: GtidSet
+
+
+@dataclass(frozen=True, slots=True)
+class Unknown(_WithoutTruthValue):
+    """A server may have transactions that the other one lacks."""
+
+    why: str
+
+
+Comparison = Same | Has | Unknown
+
+
+def compare(server: Instance, other: Instance) -> Comparison:
+    """Return what a server had when it was last read, and another one lacks."""
+    extra = extra_of(server, other)
+    if extra is None:
+        return Unknown(f"the GTIDs of {server.key} and {other.key} cannot be compared")
+    return Has(extra) if extra else Same()
 
 
 def extra_of(former: Instance, present: Instance) -> GtidSet | None:

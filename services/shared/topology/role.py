@@ -12,6 +12,7 @@ class Role(enum.Enum):
     PRIMARY = "primary"
     REPLICA = "replica"
     CLAIMED = "claimed"
+    RIVAL = "rival"
     DEPOSED = "deposed"
     FENCED = "fenced"
     DIVERGED = "diverged"

@@ -10,6 +10,7 @@ import yaml
 
 from docs.reference import wrap
 from docs.reference.accounts import GRANTING_FILES, with_current_grants
+from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.generate import HERE, PAGES
 
 ROOT = HERE.parents[1]
@@ -32,6 +33,12 @@ def test_every_file_grants_the_privileges_that_preflight_checks() -> None:
         text = path.read_text(encoding="utf-8")
         assert with_current_grants(text) == text, f"{path.name}: run `make docs`"
     assert "SYSTEM_USER" in with_current_grants("GRANT SELECT ON *.* TO primacy@'%';")
+
+
+def test_page_about_roles_has_the_tables_of_the_decision() -> None:
+    page = ROLES_PAGE.read_text(encoding="utf-8")
+    assert with_current_decision(page) == page, "run `make docs`"
+    assert "| `primary` | other server |  | fail over |" in page
 
 
 def test_wrapping_keeps_lists_code_and_tables() -> None:

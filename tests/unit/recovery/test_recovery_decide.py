@@ -49,6 +49,8 @@ ORPHAN = replica("b")
 DETACHED = replica("a", channels=())
 BY_HAND = replace(DETACHED, read_only=False, super_read_only=False)
 AHEAD = f"{gtids(100)},{A.server_uuid}:1-5"
+BRANCHED = replace(DETACHED, executed_gtid_set=AHEAD)
+NO_GTIDS: dict[str, Any] = {"gtid_mode": "OFF", "executed_gtid_set": ""}
 BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
 FENCE = RecoveryKind.FORMER_PRIMARY
 
@@ -78,7 +80,7 @@ def roles(decision: Decision) -> dict[str, Role]:
 
 
 def test_cluster_in_order_is_settled() -> None:
-    assert decided(UP, A, B) == Decision(is_settled=True, notes=[], removed=[])
+    assert decided(UP, A, B) == Decision({Row.REPLICA_CONFIRMED}, is_settled=True, notes=[], removed=[])
 
 
 def test_restarted_member_that_cannot_be_compared_is_not_claimed() -> None:
@@ -88,8 +90,8 @@ def test_restarted_member_that_cannot_be_compared_is_not_claimed() -> None:
 PROCEDURES = {
     "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
     "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
-    "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
-    "deposed, with more": ((UP, replace(DETACHED, executed_gtid_set=AHEAD)), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
+    "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.RETURNED, RecoveryKind.REJOIN, "a")),
+    "deposed, with more": ((UP, BRANCHED), Role.DEPOSED, (Row.NOT_COMPARED, FENCE, "a")),
     "fenced, and writable again": ((UP, BY_HAND), Role.FENCED, (Row.FENCE_LIFTED, FENCE, "a")),
     "half copied and writable": ((UP, BY_HAND), Role.COPYING, (Row.FENCE_LIFTED, FENCE, "a")),
     "half copied": ((UP, DETACHED), Role.COPYING, None),
@@ -99,17 +101,25 @@ PROCEDURES = {
     "replica is made writable": ((UP, replace(A, read_only=False)), Role.REPLICA, None),
     "replica is detached on purpose": ((UP, DETACHED), Role.REPLICA, None),
     "primary restarts beside a claim": (
-        (replace(UP, **RESTARTED), BY_HAND), Role.CLAIMED, (Row.RESTARTED_BESIDE_CLAIM, FENCE, "p"),
+        (replace(UP, **RESTARTED), BY_HAND), Role.CLAIMED, (Row.BESIDE_RIVAL, FENCE, "p"),
     ),
     "no node saw the promotion": (
-        (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.RESTARTED_BESIDE_CLAIM, FENCE, "p"),
+        (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.BESIDE_RIVAL, FENCE, "p"),
     ),
     "only replica is promoted": ((DEAD, BY_HAND), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
     "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
+    "switchover by SQL without GTIDs": (
+        (replace(READ_ONLY, **NO_GTIDS), replace(BY_HAND, **NO_GTIDS)), Role.REPLICA, None,
+    ),
+    "rival is not adopted": ((DEAD, BY_HAND), Role.RIVAL, None),
+    "primary restarts writable beside a rival": (
+        (replace(UP, **RESTARTED), BRANCHED), Role.RIVAL, (Row.BESIDE_RIVAL, FENCE, "p"),
+    ),
+    "primary restarts read-only beside a rival": ((replace(READ_ONLY, **RESTARTED), BRANCHED), Role.RIVAL, None),
     "only this node misses the primary": ((DEAD, BY_HAND, B), Role.REPLICA, None),
-    "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.FAILED, FENCE, "p")),
+    "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.OTHER_WRITER, FENCE, "p")),
     "blank server is fenced": (
-        (replace(BLANK, read_only=True), A), Role.REPLICA, (Row.FAILED, RecoveryKind.DEAD_PRIMARY, "p"),
+        (replace(BLANK, read_only=True), A), Role.REPLICA, (Row.OTHER_SERVER, RecoveryKind.DEAD_PRIMARY, "p"),
     ),
     "primary has lost its tail": (
         (replace(READ_ONLY, **RESTARTED), replica("a", 101)), Role.REPLICA,
@@ -117,7 +127,7 @@ PROCEDURES = {
     ),
     "primary uses lost GTIDs again": (
         (replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED), replica("a")), Role.REPLICA,
-        (Row.LOST_DATA, FENCE, "p"),
+        (Row.WRITES_WITHOUT_DATA, FENCE, "p"),
     ),
     "replica was read after the primary": ((replace(UP, **RESTARTED), replica("a", 101, **ON)), Role.REPLICA, None),
     "primary restarts read-only": (
@@ -150,7 +160,16 @@ def test_procedure(servers: tuple[Instance, ...], role: Role, expected: object) 
 NOTES = {
     "promoted by hand": ((DEAD, BY_HAND), Role.REPLICA, {"a": Role.CLAIMED}),
     "claimed, and still a replica": ((DEAD, replica("a")), Role.CLAIMED, {"a": Role.LEFT}),
-    "claimed, and read-only again": ((DEAD, DETACHED), Role.CLAIMED, {"a": Role.DEPOSED}),
+    "claimed, and read-only again": ((DEAD, DETACHED), Role.CLAIMED, {"a": Role.LEFT}),
+    "claimed, and has restarted with writes": ((DEAD, replace(BRANCHED, **RESTARTED)), Role.CLAIMED, {"a": Role.RIVAL}),
+    "claimed, and has restarted writable": ((DEAD, replace(BY_HAND, **RESTARTED)), Role.CLAIMED, {"a": Role.RIVAL}),
+    "claimed beside a writer": ((UP, BY_HAND), Role.CLAIMED, {"a": Role.RIVAL}),
+    "detached with writes": ((UP, BRANCHED), Role.REPLICA, {"a": Role.RIVAL}),
+    "detached without GTIDs": ((UP, replace(DETACHED, **NO_GTIDS)), Role.REPLICA, {"a": Role.RIVAL}),
+    "detached for a rebuild": ((UP, BRANCHED), Role.LEFT, {}),
+    "left, and has restarted with writes": ((UP, replace(BRANCHED, **RESTARTED)), Role.LEFT, {"a": Role.RIVAL}),
+    "rival without writes": ((UP, DETACHED), Role.RIVAL, {"a": Role.LEFT}),
+    "silent rival": ((UP, replace(BY_HAND, reading=UNREADABLE)), Role.RIVAL, {}),
     "claimed, and the primary continues": (
         (UP, replace(BY_HAND, reading=UNREADABLE)),
         Role.CLAIMED,
@@ -174,11 +193,11 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     rival = replace(BY_HAND, executed_gtid_set=AHEAD)
     decision = decided(replace(UP, executed_gtid_set=gtids(102)), rival, replica("b", source=A.key, **ON))
     (wait,) = decision.waits
-    assert (wait.row, decision.procedure) == (Row.TWO_WRITERS, None)
+    assert (wait.row, decision.procedure) == (Row.RIVAL, None)
     assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
     assert wait.blocked.unblocks.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
     assert "`primacy split a:3306 --name NEW`" in wait.blocked.unblocks
-    assert decided(UP, BY_HAND, B).waits[0].blocked.unblocks.startswith("`primacy read-only a:3306 on`")
+    assert decided(UP, BY_HAND, B).waits[0].blocked.unblocks.startswith("`primacy adopt p:3306 --accept-loss`")
 
 
 def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
@@ -192,14 +211,22 @@ def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
 def test_rewound_primary_is_not_confirmed_while_no_replica_responds() -> None:
     rewound = replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
     decision = decided(rewound, replace(A, reading=UNREADABLE))
-    assert (started(decision), roles(decision)) == ((Row.LOST_DATA, FENCE, "p"), {})
+    assert (started(decision), roles(decision)) == ((Row.WRITES_WITHOUT_DATA, FENCE, "p"), {})
 
 
-def test_branch_from_before_the_outage_is_not_adopted() -> None:
-    (noted,) = decided(UP, BY_HAND).notes
-    record = replace(record_of(UP), members=(*record_of(UP).members, noted))
-    decision = decided(replace(DEAD, executed_gtid_set=gtids(101)), BY_HAND, record=record)
-    assert (decision.procedure, decision.notes) == (None, [])
+def test_rival_stops_a_failover() -> None:
+    decision = decided(DEAD, BRANCHED, ORPHAN, findings=(FINDING,))
+    assert (decision.procedure, [wait.row for wait in decision.waits]) == (None, [Row.CONTESTED])
+    assert decision.waits[0].blocked.unblocks.startswith("`primacy adopt a:3306 --accept-loss`")
+    assert decided(UP, BRANCHED, B).waits[0].blocked.unblocks.startswith("`primacy rebuild a:3306`")
+
+
+def test_primary_that_a_recovery_has_left_read_only_is_reopened() -> None:
+    record = record_of(UP, A)
+    owed = (replace(member, owes_writes=member.role is Role.PRIMARY) for member in record.members)
+    record = replace(record, members=tuple(owed))
+    assert started(decided(READ_ONLY, A, record=record)) == (Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY, "p")
+    assert [member.owes_writes for member in decided(UP, A, record=record).notes] == [False]
 
 
 def test_no_replica_is_promoted_beside_a_silent_claim() -> None:
@@ -213,9 +240,9 @@ def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> N
     record = replace(record, members=tuple(replace(member, position=gtids(100)) for member in record.members))
     emptied = replace(READ_ONLY, executed_gtid_set="", **RESTARTED)
     decision = decided(emptied, replace(A, reading=UNREADABLE), record=record)
-    assert (decision.procedure, decision.waits[0].row) == (None, Row.LOST_DATA)
+    assert (decision.procedure, decision.waits[0].row) == (None, Row.SILENT_REPLICA)
     writable = decided(replace(emptied, read_only=False), replace(A, reading=UNREADABLE), record=record)
-    assert (started(writable), writable.notes) == ((Row.LOST_DATA, FENCE, "p"), [])
+    assert (started(writable), writable.notes) == ((Row.WRITES_WITHOUT_DATA, FENCE, "p"), [])
 
 
 def test_rebuild_needs_the_policy() -> None:
@@ -233,7 +260,7 @@ def test_pause_holds_back_even_a_fence() -> None:
 
 def test_fence_of_a_blank_primary_does_not_wait_for_anti_flapping() -> None:
     failover = Recovery("f", RecoveryKind.DEAD_PRIMARY, CLUSTER, key("z"), state=RecoveryState.SUCCEEDED, successor=P)
-    for blank, expected in ((BLANK, (Row.FAILED, FENCE, "p")), (replace(BLANK, read_only=True), None)):
+    for blank, expected in ((BLANK, (Row.OTHER_WRITER, FENCE, "p")), (replace(BLANK, read_only=True), None)):
         node = node_with(blank, A, record=record_of(UP, A))
         node.node_state.change_records([JournalRecord(failover, False, 7, 1, close_time=utc_now())], first=True)
         assert started(node.app.decisions.decision_for(CLUSTER)) == expected
@@ -281,6 +308,10 @@ PUBLICATIONS = {
     "its replica does not replicate": ((UP, replica("a")), {"record": None}, None),
     "two writers": ((UP, BY_HAND, B), {"record": None}, None),
     "the old primary follows": ((replace(READ_ONLY, channels=FOLLOWER.channels), BY_HAND), {"role": Role.CLAIMED}, "a"),
+    "the same, without GTIDs": (
+        (replace(READ_ONLY, channels=FOLLOWER.channels, **NO_GTIDS), replace(BY_HAND, **NO_GTIDS)),
+        {"role": Role.CLAIMED}, None,
+    ),
     "replicas were moved by hand": ((DEAD, BY_HAND, FOLLOWER), {}, None),
     "the same, by another tool": ((DEAD, BY_HAND, FOLLOWER), {"mode": Mode.OBSERVE}, "a"),
     "a deposed server has replicas": ((DEAD, BY_HAND, FOLLOWER), {"mode": Mode.OBSERVE, "role": Role.DEPOSED}, None),

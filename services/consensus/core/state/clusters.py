@@ -21,7 +21,12 @@ MAX_FORGOTTEN: Final = 100
 MAX_OTHER_EFFECTS: Final = 100
 """Maximum number of effects on servers that are no members; a server may be changed before it becomes one."""
 
-_AFTER_PUBLICATION: Final = {Role.PRIMARY: Role.DEPOSED, Role.CLAIMED: Role.DEPOSED, Role.REPLICA: Role.LEFT}
+_AFTER_PUBLICATION: Final = {
+    Role.PRIMARY: Role.DEPOSED,
+    Role.CLAIMED: Role.DEPOSED,
+    Role.RIVAL: Role.DEPOSED,
+    Role.REPLICA: Role.LEFT,
+}
 _KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING})
 """Roles that keep a server from taking writes. An outdated one is harmless, and no reading could replace it."""
 
@@ -268,7 +273,8 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
 
 def _after_publication(member: ClusterMember) -> ClusterMember:
     position = "" if member.role is Role.PRIMARY else member.position  # It is from the start of its epoch.
-    return replace(_without_back_off(member), role=_AFTER_PUBLICATION.get(member.role, member.role), position=position)
+    role = _AFTER_PUBLICATION.get(member.role, member.role)
+    return replace(_without_back_off(member), role=role, position=position, owes_writes=False)
 
 
 def _without_outdated_errant(member: ClusterMember) -> ClusterMember:

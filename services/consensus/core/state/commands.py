@@ -196,6 +196,7 @@ class Role(IntEnum):
     DIVERGED = 6
     COPYING = 7
     LEFT = 8
+    RIVAL = 9
 
 
 class ClusterMember(Struct, frozen=True, array_like=True):
@@ -212,6 +213,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     acknowledged: bytes = b""
     errant: bytes = b""
     subcluster: str = ""
+    owes_writes: bool = False
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -8,13 +8,14 @@ A value is built for each decision and each plan, so everything that follows fro
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from services.recovery.core.cluster.classify import State, classify
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
@@ -57,10 +58,33 @@ class Cluster:
         """The servers in the record, each with its reading."""
         return tuple(map(self.member_of, self._records))
 
-    @property
+    @cached_property
     def primary(self) -> Member | None:
         """The member with the role of the primary; None: the cluster has no record."""
         return next((member for member in self.members if member.role is Role.PRIMARY), None)
+
+    @cached_property
+    def others(self) -> tuple[Member, ...]:
+        """The members without the primary."""
+        return tuple(member for member in self.members if member.role is not Role.PRIMARY)
+
+    @property
+    def responding(self) -> list[Member]:
+        """The members other than the primary whose readings count."""
+        return [member for member in self.others if member.reading is not None]
+
+    @cached_property
+    def contenders(self) -> list[Member]:
+        """The members that were promoted, or may have been, and are not published."""
+        return self.with_role(Role.CLAIMED, Role.RIVAL)
+
+    @property
+    def awaits_reading(self) -> bool:
+        """Whether a member has not been read since its last change."""
+        return any(member.state is State.UNREAD for member in self.members)
+
+    def with_role(self, *roles: Role) -> list[Member]:
+        return [member for member in self.members if member.role in roles]
 
     @cached_property
     def servers(self) -> tuple[Instance, ...]:
@@ -90,17 +114,21 @@ class Cluster:
             instance = next((other for other in elsewhere if other.reading.last_check_valid), instance)
         if record.role is not Role.PRIMARY and instance is not None and instance.sources:
             instance = instance if instance.cluster_id == self.cluster_id else None  # It follows another cluster.
-        if instance is not None:
-            return Member(record, instance.key, instance, instance if self.is_current(instance) else None)
-        if at_address is not None and at_address.server_uuid != record.server_uuid and self.is_current(at_address):
-            return Member(record, key, None, None, other_server=at_address)
-        return Member(record, key, None, None)
+        reading = instance if instance is not None and self.is_current(instance) else None
+        is_other = instance is None and at_address is not None and at_address.server_uuid != record.server_uuid
+        other = at_address if at_address is not None and is_other and self.is_current(at_address) else None
+        state = classify(record, instance, reading, other)
+        return Member(record, key if instance is None else instance.key, state, instance, reading, other)
 
     def is_current(self, instance: Instance) -> bool:
         """Return whether a server responds, and was read after its last change."""
-        reading, changed_time = instance.reading, self.changed_times.get(instance.key)
-        if not reading.last_check_valid or changed_time is None or reading.last_seen_time is None:
-            return reading.last_check_valid
+        return instance.reading.last_check_valid and self.is_read_after_change(instance, instance.key)
+
+    def is_read_after_change(self, instance: Instance, changed: InstanceKey) -> bool:
+        """Return whether the last successful probe of a server began after the last change of some server."""
+        reading, changed_time = instance.reading, self.changed_times.get(changed)
+        if changed_time is None or reading.last_seen_time is None:
+            return True
         return reading.last_seen_time - (reading.latency or timedelta()) >= changed_time
 
     @property
@@ -215,6 +243,12 @@ class Cluster:
 
     def with_readings(self, readings: Iterable[Instance]) -> Cluster:
         return replace(self, snapshot=self.snapshot.with_instances(readings))
+
+    def with_members(self, records: Sequence[MemberRecord]) -> Cluster:
+        """Return the cluster as if its record had these members; the same object if it has."""
+        if self.record is None or tuple(records) == self.record.members:
+            return self
+        return replace(self, record=replace(self.record, members=tuple(records)))
 
     def with_drained(self, leaving: Collection[InstanceKey]) -> Cluster:
         """Return the cluster as if these servers were drained too."""

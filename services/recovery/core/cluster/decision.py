@@ -1,40 +1,99 @@
-"""The result of `decide`, and the rows of its table."""
+"""The input and the result of `decide`, and the names of its rows."""
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Final
 
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import MemberRecord
-from services.recovery.core.model.finding import BlockedFinding, Finding
+from services.recovery.core.cluster.registry_gates import GateContext
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-class Row(enum.IntEnum):
-    """The rows of the table in `docs/concepts/roles.md`."""
+class Row(enum.Enum):
+    """The names of the rows in `decide.py`."""
 
-    HANDS_OFF = 1
-    PROMOTED_BY_HAND = 2
-    CLAIM_ENDED = 3
-    DEPOSED = 4
-    FENCE_LIFTED = 5
-    STARTED_WRITABLE = 6
-    RESTARTED_BESIDE_CLAIM = 7
-    ADOPT = 8
-    TWO_WRITERS = 9
-    FAILED = 10
-    LOST_DATA = 11
-    RESTARTED = 12
-    READ_ONLY = 13
-    DEAD_SOURCE = 14
-    STRANDED = 15
-    REJOIN = 16
-    REBUILD = 17
-    DRIFT = 18
+    WATCHED = enum.auto()
+    ELECTED = enum.auto()
+    SWITCHED_BY_HAND = enum.auto()
+
+    WRITER_BY_DESIGN = enum.auto()
+    CLAIM_OUTLASTED = enum.auto()
+    BRANCH = enum.auto()
+    PROMOTED_BY_HAND = enum.auto()
+    NOT_CONFIRMED = enum.auto()
+    WRITABLE_RIVAL = enum.auto()
+    DETACHED_RIVAL = enum.auto()
+    RESTARTED_RIVAL = enum.auto()
+    CLAIM_ENDED = enum.auto()
+    OUT_OF_ORDER = enum.auto()
+    ATTACHED_BY_HAND = enum.auto()
+    ATTACHED_BY_OTHERS = enum.auto()
+    FOLLOWS = enum.auto()
+    CANNOT_APPLY = enum.auto()
+    STRANDED = enum.auto()
+    REPLICA_CONFIRMED = enum.auto()
+    FIRST_CONFIRMED = enum.auto()
+    RESTART_CONFIRMED = enum.auto()
+    RECORD_OUTDATED = enum.auto()
+
+    DEPOSED = enum.auto()
+    FENCE_LIFTED = enum.auto()
+    STARTED_WRITABLE = enum.auto()
+    FENCE_BYPASSED = enum.auto()
+    RIVAL = enum.auto()
+
+    OTHER_WRITER = enum.auto()
+    BESIDE_RIVAL = enum.auto()
+    ADOPT = enum.auto()
+    CONTESTED = enum.auto()
+    WRITES_WITHOUT_DATA = enum.auto()
+    NO_REPLICA = enum.auto()
+    OTHER_SERVER = enum.auto()
+    LOST_DATA = enum.auto()
+    SILENT_REPLICA = enum.auto()
+    FAILED = enum.auto()
+    RESTARTED = enum.auto()
+    WRITES_OWED = enum.auto()
+    REPORTED = enum.auto()
+
+    RETURNED = enum.auto()
+    NOT_COMPARED = enum.auto()
+    CANNOT_REJOIN = enum.auto()
+    REJOIN = enum.auto()
+    REBUILD = enum.auto()
+    NEEDS_REBUILD = enum.auto()
+    REINSTALLED = enum.auto()
+    DRIFT = enum.auto()
+
+
+_ALARMS: Final = range(Row.RIVAL.value, Row.REPORTED.value + 1)
+"""The rows about rivals and about the primary."""
+_CODES: Final = {
+    RecoveryKind.DEAD_PRIMARY: "DeadMaster",
+    RecoveryKind.FORMER_PRIMARY: "NeedsFence",
+    RecoveryKind.RESTARTED_PRIMARY: "RestartedPrimary",
+    RecoveryKind.READ_ONLY_PRIMARY: "NoWriteableMasterStructureWarning",
+    RecoveryKind.REJOIN: "CanRejoin",
+    RecoveryKind.REBUILD: "NeedsRebuild",
+    RecoveryKind.RECONCILE: "DurabilityReduced",
+    RecoveryKind.UPSTREAM: "UpstreamNotRunning",
+    RecoveryKind.STANDBY: "StandbyMisplaced",
+}
+_CODE_OF_RIVALS: Final = "SeveralPrimaries"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,9 +140,13 @@ class Wait:
     action: Action | None = None
 
     @property
+    def server(self) -> InstanceKey:
+        return self.blocked.instance
+
+    @property
     def is_alarm(self) -> bool:
         """Whether writes or a failover depend on it; not if only one replica stays behind."""
-        return Row.RESTARTED_BESIDE_CLAIM <= self.row <= Row.DEAD_SOURCE
+        return self.row.value in _ALARMS
 
     @property
     def has_remedy(self) -> bool:
@@ -91,12 +154,66 @@ class Wait:
         return self.action is None or self.row is Row.ADOPT or (self.is_alarm and not self.action.is_reported)
 
 
+@dataclass(frozen=True, slots=True)
+class DecisionInput:
+    """What is known when a cluster is decided. Its functions are pure, too.
+
+    Attributes:
+        findings: Those of its servers, the most urgent first.
+        open: The procedure that is running.
+        gate_time: When an operator last changed a gate of the cluster; evidence of a failure must be newer.
+        is_drifting: The settings of its servers differ from its durability.
+        other_record: Returns the member of another cluster that has a server UUID.
+        policy_of: Returns the policy of a server.
+        situation: Returns the input of a plan for a server.
+        plan: Returns the dry run of a procedure.
+    """
+
+    cluster: Cluster
+    findings: Sequence[Finding]
+    open: Recovery | None
+    now: datetime
+    gate_time: datetime | None
+    is_drifting: bool
+    other_record: Callable[[str], MemberRecord | None]
+    policy_of: Callable[[InstanceKey], Policy]
+    gate_context: Callable[[Finding], GateContext]
+    situation: Callable[[InstanceKey], Situation]
+    plan: Callable[[Action], Plan]
+
+    @property
+    def primary(self) -> Member:
+        """The primary of a cluster that has one."""
+        assert self.cluster.primary is not None
+        return self.cluster.primary
+
+    def with_members(self, records: Sequence[MemberRecord]) -> DecisionInput:
+        """Return the input as if the record had these members."""
+        cluster = self.cluster.with_members(records)
+        return self if cluster is self.cluster else replace(self, cluster=cluster)
+
+    def action(
+        self, row: Row, kind: RecoveryKind, server: InstanceKey, reason: str, target: InstanceKey | None = None
+    ) -> Action:
+        """Return the call for a procedure that follows from the record."""
+        record, uuid = self.cluster.record, self.cluster.snapshot.uuid_of(server)
+        assert record is not None
+        finding = Finding(record.cluster_id, record.alias, server, kind.name, _CODES[kind], True, uuid, reason)
+        return Action(row, replace(finding, procedure=kind), target)
+
+    def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, remedy: str) -> Wait:
+        """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between rivals."""
+        code = _CODE_OF_RIVALS if kind is None else _CODES[kind]
+        blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, remedy)
+        return Wait(row, blocked, blocked)
+
+
 @dataclass(slots=True)
 class Decision:
     """What is to be recorded and done in one cluster.
 
     Attributes:
-        rows: The rows that applied.
+        rows: The rows that have matched.
         publish: A writer to publish without a procedure; nothing else is decided then.
         notes, removed: Changes of the record: members, and server UUIDs.
         procedure: The one to start. It was chosen with the notes, so they are written with its registration.

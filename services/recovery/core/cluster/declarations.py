@@ -16,7 +16,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.recovery.core.servers.positions import applied_all
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Has, Unknown, compare, extra_of
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -81,7 +81,7 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
         if member.server_uuid == (writer or record).server_uuid:
             continue
         role, reading = member.role, readings.get(member.server_uuid)
-        if role in (Role.PRIMARY, Role.CLAIMED, Role.DEPOSED):
+        if role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL, Role.DEPOSED):
             role = Role.LEFT if reading is not None and reading.read_only else Role.DEPOSED
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
@@ -92,17 +92,37 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
 
 
 def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> Declaration:
-    """Make a member the primary. Every other server that acts as a primary is deposed.
+    """Make a member the primary, or keep the present one. Every other server that acts as a primary is deposed.
 
     It may be read-only if it has no source and no other server takes writes: a failover cannot promote such a member.
     """
     if server.server_uuid == record.server_uuid:
-        return Declaration((f"{server.key} is already the primary",))
+        return _confirmation(record, servers, server)
     declaration = _succession(record, servers, server)
     rivals = [other for other in servers if other.leads and other.server_uuid != server.server_uuid]
     notes = [_as_primary(server), *(MemberRecord(rival.server_uuid, rival.key, Role.DEPOSED) for rival in rivals)]
     fences = (f"{rival.key} is made read-only" for rival in rivals)
     return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))
+
+
+def _confirmation(record: ClusterRecord, servers: Sequence[Instance], primary: Instance) -> Declaration:
+    """Keep the primary, and depose the members that contest it. They are then fenced and compared like any other."""
+    contenders = [member for member in record.members if member.role in (Role.CLAIMED, Role.RIVAL)]
+    if not contenders:
+        return Declaration((f"{primary.key} is already the primary",))
+    _require_own_data(record, primary)
+    readings = {server.server_uuid: server for server in servers if server.reading.last_check_valid}
+    abandoned = {}
+    for member in contenders:
+        reading = readings.get(member.server_uuid)
+        match Unknown("it does not respond") if reading is None else compare(reading, primary):
+            case Has(transactions):
+                abandoned[member.endpoint] = str(transactions)
+            case Unknown():
+                abandoned[member.endpoint] = ""
+    notes = tuple(replace(member.without_back_off(), role=Role.DEPOSED) for member in contenders)
+    effects = (f"{primary.key} stays the primary", *(f"{member.endpoint} is made read-only" for member in contenders))
+    return Declaration(effects, RecordUpdate(notes=notes), abandoned=abandoned)
 
 
 def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: Instance) -> Declaration:
@@ -125,7 +145,7 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
         if member.server_uuid == successor.server_uuid or member.role in (Role.DIVERGED, Role.COPYING):
             continue
         extra = None if reading is None else extra_of(reading, successor)
-        if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED)):
+        if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)):
             abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(extra or "")
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
     if not successor.writable:

@@ -18,6 +18,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recov
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -137,7 +138,9 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         yield from _roles_after_promotion(record, run)
     elif subject.role is Role.PRIMARY:
         if recovery.state.promoted and run.is_done(StepKind.MAKE_WRITABLE):
-            yield replace(subject, process=server.process, position=server.executed_gtid_set)
+            yield replace(subject, process=server.process, position=server.executed_gtid_set, owes_writes=False)
+        elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
+            yield from _owed_after_rollback(record, run)
     elif recovery.kind.attaches and recovery.state.promoted:
         yield replace(subject, role=Role.REPLICA, process=server.process)
     elif recovery.change is not None:
@@ -147,7 +150,20 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     elif (
         run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
     ):
-        yield replace(subject, role=_role_after_fence(subject.role, run), process=server.process)
+        yield replace(subject, role=_role_after_fence(subject.role, run))
+
+
+def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    """Yield the members that a recovery has changed and not restored, so that `decide` finishes its rollback."""
+    for restore in restore_steps(run.recovery.steps):
+        assert restore.instance is not None
+        member = record.member_at(run.snapshot, restore.instance)
+        if member is None or run.is_done(StepKind.RESTORE, restore.instance):
+            continue
+        if member.role is Role.PRIMARY and restore.enables_writes:
+            yield replace(member, owes_writes=True)
+        elif member.role is Role.REPLICA and not run.recovery.last_step(StepKind.PROMOTE, restore.instance):
+            yield replace(member, role=Role.LEFT)
 
 
 def _role_after_fence(role: Role, run: Run) -> Role:

@@ -30,6 +30,7 @@ class MemberRecord:
         errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
             member becomes the primary or a replica.
         subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
+        owes_writes: Of the primary: a recovery has blocked its writes, and has neither replaced it nor rolled back.
     """
 
     server_uuid: str
@@ -43,6 +44,7 @@ class MemberRecord:
     acknowledged: AcknowledgedTransactions | None = None
     errant: ExtraTransactions | None = None
     subcluster: str = ""
+    owes_writes: bool = False
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -4,56 +4,82 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.members import Members
 from services.recovery.core.cluster.registry_gates import Closed
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.mysql.gtid import GtidSet
+from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.remedy import durability_command, return_without_gtids
 from services.shared.topology.role import Role
 
 
-def of_two_writers(members: Members, primary: Member, rival: Member) -> tuple[str, str]:
-    """Compare two writers. The first advice keeps the one with more replicas, then the one with more of its own."""
-    of_rival, of_primary = rival.surplus(primary), primary.surplus(rival)
-    reason = (
-        f"{rival.key} was promoted by hand, and the primary {primary.key} takes writes too:"
-        f" {rival.key} has {_amount(of_rival)} that {primary.key} lacks, and lacks {_amount(of_primary)}"
+def of_rivals(known: DecisionInput) -> tuple[str, str]:
+    """Compare the primary with the members that contest it. The first advice keeps the best one: see `_best_first`."""
+    primary, contenders = known.primary, known.cluster.contenders
+    if silent := [member for member in contenders if member.is_absent]:
+        without_it = f"`primacy failover {primary.key}` promotes another replica"
+        if primary.reading is not None or len(silent) < len(contenders):
+            without_it = f"if it is permanently gone: `primacy forget {silent[0].key}`"
+        return f"{silent[0].key} may have been promoted, and does not respond", f"start it; or {without_it}"
+
+    reason = "; ".join(_rivalry(rival, primary) for rival in contenders)
+    if primary.takes_writes and not any(rival.takes_writes for rival in contenders):
+        return reason, f"{_rebuild(contenders[0])}; or {_split(contenders[0].key)}"
+    responding = [member for member in (primary, *contenders) if not member.is_absent]
+    writers = [member for member in responding if member.takes_writes]
+    # A read-only rival cannot be adopted beside a writer.
+    choices = [member for member in responding if member is primary or member in (writers or responding)]
+    adoptions = (_adoption(member, primary) for member in _best_first(choices, known))
+    return reason, "; or ".join((*adoptions, *(_split(rival.key) for rival in contenders)))
+
+
+def _rivalry(rival: Member, primary: Member) -> str:
+    how = "was promoted by hand" if rival.takes_writes else "may have been promoted"
+    beside = f", and the primary {primary.key} takes writes too" if rival.takes_writes and primary.takes_writes else ""
+    has, lacks = _amount(rival.compared_with(primary)), _amount(primary.compared_with(rival))
+    return f"{rival.key} {how}{beside}: {rival.key} has {has} that {primary.key} lacks, and lacks {lacks}"
+
+
+def _adoption(member: Member, primary: Member) -> str:
+    opening = f", and `primacy read-only {member.key} off` opens it"
+    is_closed = member is not primary and member.is_read_only
+    return (
+        f"`primacy adopt {member.key} --accept-loss` keeps it, and gives up what it lacks{opening if is_closed else ''}"
     )
 
-    def weight(server: Member, own: GtidSet | None) -> tuple[int, int]:
-        replicas = members.cluster.snapshot.direct_replicas(server.key)
-        return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas), _count(own)
 
-    adopt = f"`primacy adopt {rival.key} --accept-loss` keeps it, and gives up what only {primary.key} has"
-    demote = f"`primacy read-only {rival.key} on` keeps {primary.key}, and gives up what only {rival.key} has"
-    first, second = (adopt, demote) if weight(rival, of_rival) > weight(primary, of_primary) else (demote, adopt)
-    return reason, f"{first}; or {second}; or `primacy split {rival.key} --name NEW` keeps both, as two clusters"
+def _best_first(members: Sequence[Member], known: DecisionInput) -> list[Member]:
+    """Return members by the number of replicas that follow a writer, and then by how little they lack."""
 
+    def followers(member: Member) -> int:
+        replicas = known.cluster.snapshot.direct_replicas(member.key) if member.takes_writes else ()
+        return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas)
 
-def _count(transactions: GtidSet | None) -> int:
-    return 0 if transactions is None else transactions.count()
+    return sorted(_most_complete(members), key=followers, reverse=True)
 
 
-def _amount(transactions: GtidSet | None) -> str:
-    count = "an unknown number of" if transactions is None else str(transactions.count())
-    return f"{count} {'transaction' if count == '1' else 'transactions'}"
+def _amount(comparison: Comparison) -> str:
+    if isinstance(comparison, Unknown):
+        return "an unknown number of transactions"
+    count = comparison.transactions.count() if isinstance(comparison, Has) else 0
+    return f"{count} {'transaction' if count == 1 else 'transactions'}"
 
 
-def _most_complete(servers: Sequence[Member]) -> list[Member]:
-    """Return servers in the order of how much they lack of each other; unknown counts as more than any number."""
+def _most_complete(members: Sequence[Member]) -> list[Member]:
+    """Return members in the order of how much they lack of each other; unknown counts as more than any number."""
 
-    def lacking(server: Member) -> tuple[int, int, bool]:
-        surpluses = [other.surplus(server) for other in servers if other is not server]
-        return surpluses.count(None), sum(map(_count, surpluses)), bool(server.reading and server.reading.sources)
+    def lacking(member: Member) -> tuple[int, int, bool]:
+        comparisons = [other.compared_with(member) for other in members if other is not member]
+        unknown_count = sum(isinstance(comparison, Unknown) for comparison in comparisons)
+        count = sum(comparison.transactions.count() for comparison in comparisons if isinstance(comparison, Has))
+        return unknown_count, count, bool(member.sources)
 
-    return sorted(servers, key=lacking)
+    return sorted(members, key=lacking)
 
 
 def of_missing_replica(primary: Member, candidates: Sequence[Member]) -> tuple[str, str]:
@@ -67,36 +93,6 @@ def of_missing_replica(primary: Member, candidates: Sequence[Member]) -> tuple[s
     )
 
 
-def of_doubtful_claims(primary: Member, claimed: Sequence[Member]) -> tuple[str, str]:
-    names, first = " and ".join(str(server.key) for server in claimed), claimed[0].key
-    if len(claimed) > 1:
-        keys = [server.key for server in _most_complete([server for server in claimed if not server.is_silent])]
-        adopt = (f"`primacy adopt {key} --accept-loss` keeps it, and gives up what it lacks" for key in keys)
-        remedy = "; or ".join((*adopt, *map(_split, keys))) or "start them"
-        return f"{names} may have been promoted", remedy
-    without_it = f"`primacy failover {primary.key}` promotes another replica"
-    if primary.reading is not None:
-        without_it = f"if it is permanently gone: `primacy forget {first}`"
-    return f"{first} may have been promoted, and does not respond", f"start it; or {without_it}"
-
-
-def of_restarted_claim(primary: Member, claimed: Member) -> tuple[str, str]:
-    return (
-        f"{claimed.key} was promoted and has restarted read-only, with {_amount(claimed.surplus(primary))}"
-        f" that {primary.key} lacks",
-        f"`primacy adopt {claimed.key} --accept-loss` gives up what only {primary.key} has, and"
-        f" `primacy read-only {claimed.key} off` opens it;"
-        f" or `primacy forget {claimed.key}` gives up what only that server has",
-    )
-
-
-def of_unconfirmed_failure(primary: Member, claimed: Member) -> tuple[str, str]:
-    return (
-        f"{claimed.key} was promoted by hand, but the failure of {primary.key} is not confirmed",
-        f"wait; or `primacy adopt {claimed.key} --accept-loss` gives up what only {primary.key} has",
-    )
-
-
 def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, str]:
     names = ", ".join(str(server.key) for server in replicas)
     return (
@@ -105,24 +101,14 @@ def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tupl
     )
 
 
-def of_demotion(primary: Member) -> tuple[str, str]:
-    return (
-        f"{primary.key} is read-only and has a stopped channel, but no server has replaced it",
-        f"`primacy replication reset {primary.key}` removes that channel, and"
-        f" `primacy read-only {primary.key} off` opens it",
-    )
-
-
 def of_rebuild(server: Member) -> tuple[str, str]:
+    if server.other_server is not None:
+        return f"{server.key} has returned without the data that it had as the primary", _rebuild(server)
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", f"`primacy rebuild {server.key}` copies it again"
     if server.instance is not None and server.instance.allows_anonymous:
         return f"{server.key} may have transactions that the primary lacks", return_without_gtids(server.key)
     return f"the data of {server.key} differs from that of the primary", _rebuild(server)
-
-
-def of_other_server(server: Member) -> tuple[str, str]:
-    return f"{server.key} has returned without the data that it had as the primary", _rebuild(server)
 
 
 def _rebuild(server: Member) -> str:
@@ -144,7 +130,7 @@ def _of_loss(policy: Policy, action: Action, scope: str) -> str:
         if policy.fence_required:  # No policy may have both.
             accept = f"`primacy policy set {scope} --loss availability-first --no-fence --reason WHY`"
             warning = f", and promotes without a fence: first make sure that {action.server} takes no writes"
-    elif action.row is Row.FAILED and not action.is_reported:  # Another server has the address.
+    elif action.row is Row.OTHER_SERVER:
         accept = f"`primacy failover {action.server}`"
     else:
         start = f"start {action.server} or its silent replicas"
@@ -152,25 +138,25 @@ def _of_loss(policy: Policy, action: Action, scope: str) -> str:
     return f"{start}; or {accept} gives up what no replica has{warning}"
 
 
-def _of_other_writer(members: Members, action: Action) -> str:
-    for server in members.cluster.snapshot.members(members.cluster.cluster_id):
+def _of_other_writer(known: DecisionInput, action: Action) -> str:
+    for server in known.cluster.servers:
         if server.takes_writes and server.key != action.server and server.group is None:
             return f"`primacy read-only {server.key} on` gives up what only that server has; or {_split(server.key)}"
     return "decide which server is the primary, and make the others read-only"
 
 
-def _of_attachment(members: Members, action: Action) -> str:
-    situation, cure = members.state.situation(action.server), "remove the cause"
+def _of_attachment(known: DecisionInput, action: Action) -> str:
+    situation, cure = known.situation(action.server), "remove the cause"
     wanted = instance_of(situation.snapshot, action.target).version_numbers if action.target is not None else ()
     if () < situation.primary.version_numbers < wanted and not situation.policy.lower_replica_version_allowed:
         cure = f"upgrade {action.server} to version {'.'.join(map(str, wanted))}, that of the primary"
     return f"{cure}; it then returns automatically"
 
 
-def _of_standby(members: Members, action: Action, plan: Plan) -> str:
+def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> str:
     """Return the remedy for a failover for which only a standby is left; empty for any other refusal."""
     banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
-    standby = next((server.record.subcluster for server in members.responding() if server.key in banned), "")
+    standby = next((server.record.subcluster for server in known.cluster.responding if server.key in banned), "")
     if not standby or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
         return ""
     return (
@@ -179,7 +165,7 @@ def _of_standby(members: Members, action: Action, plan: Plan) -> str:
     )
 
 
-def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
+def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
     reason = plan.refusal_reason
     if action.row is Row.ADOPT and action.target is not None:
@@ -190,18 +176,18 @@ def of_refusal(members: Members, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
     if any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
         reason = reason if action.is_reported else f"{action.finding.description}; {reason}"
-        scope = members.cluster.snapshot.scope_argument(action.finding.cluster_id)
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(members.cluster.policy, action, scope))
+        scope = known.cluster.snapshot.scope_argument(action.finding.cluster_id)
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known.cluster.policy, action, scope))
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
-    if remedy := _of_standby(members, action, plan):
+    if remedy := _of_standby(known, action, plan):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
     if plan.refusal is PlanRefusal.NOT_ENABLED:
         return Closed(BlockerKind.POLICY, reason, "enable it in the policy (`primacy policy show`); or recover by hand")
     if action.kind is not None and action.kind.attaches:
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_attachment(members, action))
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_attachment(known, action))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(members, action))
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(known, action))
     remedy = f"repair or add a replica, or change the policy; `primacy plan {action.server}` shows each replica"
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
 

@@ -1,4 +1,4 @@
-"""Standbys: their shape (row 18), their state, and the member that a request promotes. Pure.
+"""Standbys: their shape, their state, and the member that a request promotes. Pure.
 
 A standby is a subcluster in the record of the cluster that it follows, so one epoch, one open recovery and one guard
 cover both. The record stores only which members it has. Its primary is the member that replicates from outside it.
@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.candidates.eligibility import why_no_source
-from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.members import Members
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.errors import PlanRefused
@@ -71,28 +70,28 @@ def _can_lead(server: Instance) -> bool:
 # The shape.
 
 
-def standby_calls(members: Members, primary: Member) -> Iterator[Action]:
+def standby_calls(known: DecisionInput) -> Iterator[Action]:
     """Yield a call for each replica with a source that its subcluster does not allow.
 
     The primary of a standby replicates from the primary of the cluster. Every other replica has a source in its own
     subcluster, so each transaction crosses to another region once.
     """
-    record, servers = members.record, members.with_role(*Role)
-    if record is None or not record.subclusters or any(server.is_outdated for server in servers):
+    record, servers, primary = known.cluster.record, known.cluster.members, known.primary
+    if record is None or not record.subclusters or known.cluster.awaits_reading:
         return
 
     def move(replica: Instance, source: InstanceKey, reason: str) -> Action:
-        return members.action(Row.DRIFT, RecoveryKind.STANDBY, replica.key, reason, source)
+        return known.action(Row.DRIFT, RecoveryKind.STANDBY, replica.key, reason, source)
 
-    movable = {server.key for server in servers if _is_movable(members, server)}
+    movable = {server.key for server in servers if _is_movable(known, server)}
     in_standby = {server.key for server in servers if server.record.subcluster in record.standbys}
     for server in servers:
         if server.reading and server.key in movable - in_standby and in_standby.intersection(server.reading.sources):
             yield move(server.reading, primary.key, "it replicates from a standby")
 
     for name in record.standbys:
-        # Row 14 cannot help the replicas of a dead server that a promotion has left without a source.
-        sources = (server for server in servers if server.role is Role.REPLICA or not server.is_silent)
+        # A relocation cannot help the replicas of a dead server that a promotion has left without a source.
+        sources = (server for server in servers if server.role is Role.REPLICA or not server.is_absent)
         own = [server.instance for server in sources if server.instance and server.record.subcluster == name]
         tops = [top for top in tops_of(own) if top.key in movable]
         for top in tops:
@@ -104,7 +103,7 @@ def standby_calls(members: Members, primary: Member) -> Iterator[Action]:
                 yield move(top, primary.key, f"the standby {name} does not follow the primary")
 
 
-def _is_movable(members: Members, server: Member) -> bool:
+def _is_movable(known: DecisionInput, server: Member) -> bool:
     """Return whether a member is an ordinary replica that no operator has stopped or taken out of service."""
     reading = server.reading
     if reading is None or server.role is not Role.REPLICA or len(reading.channels) != 1 or reading.downtime:
@@ -112,7 +111,7 @@ def _is_movable(members: Members, server: Member) -> bool:
     (channel,) = reading.channels
     is_running = channel.io_state is not ThreadState.OFF and channel.sql_state is ThreadState.ON
     is_movable = is_running and channel.gtid_positioning and not reading.errant_gtid_set
-    return is_movable and members.state.policy_of(server.key).mode is Mode.ACT
+    return is_movable and known.policy_of(server.key).mode is Mode.ACT
 
 
 # The state.

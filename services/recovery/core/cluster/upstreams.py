@@ -1,13 +1,12 @@
-"""Row 18 for upstreams: what the record learns about them, and which members differ from it. Pure."""
+"""Upstreams: what the record learns about them, and which members differ from it. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
 
-from services.recovery.core.cluster.decision import Action, Row
-from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.members import Members
+from services.recovery.core.cluster.conditions import has_restored_channel
+from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.topology.channel import Upstream, UpstreamState
@@ -15,28 +14,23 @@ from services.shared.topology.role import Role
 from services.shared.topology.upstreams import channel_of, is_stopped_by_hand, options_of
 
 
-def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
+def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:
     """Return the upstreams of the record as the readings show them; None: they are unchanged.
 
     The options of an accepted one are changed only by an operator, because the nodes send a password to its source.
     One that was only found outlasts its server, so that the end of the import is reported.
     """
-    record, primary, state = members.record, members.primary, members.state
-    if (
-        record is None
-        or primary is None
-        or primary.reading is None
-        or not (record.upstreams or primary.reading.upstreams)
-    ):
+    record, primary = known.cluster.record, known.primary
+    if record is None or primary.reading is None or not (record.upstreams or primary.reading.upstreams):
         return None
     upstreams = {upstream.channel.name: upstream for upstream in record.upstreams}
     is_working = primary.leads and not primary.has_restarted  # A restart or a fence stops threads, too.
     for channel in primary.reading.upstreams:
-        known = upstreams.get(channel.name)
-        if known is None or known.state is UpstreamState.FOUND:
-            known = Upstream(options_of(channel), server_uuid=record.server_uuid)
-        upstreams[channel.name] = replace(known, stopped=is_stopped_by_hand(channel)) if is_working else known
-    servers = state.cluster.snapshot.members(state.cluster.cluster_id)
+        upstream = upstreams.get(channel.name)
+        if upstream is None or upstream.state is UpstreamState.FOUND:
+            upstream = Upstream(options_of(channel), server_uuid=record.server_uuid)
+        upstreams[channel.name] = replace(upstream, stopped=is_stopped_by_hand(channel)) if is_working else upstream
+    servers = known.cluster.servers
 
     def has_ended(upstream: Upstream) -> bool:
         is_deleted = upstream.state is UpstreamState.FOUND and is_working and upstream.server_uuid == record.server_uuid
@@ -47,16 +41,16 @@ def upstreams_to_record(members: Members) -> tuple[Upstream, ...] | None:
     return None if kept == record.upstreams else kept
 
 
-def upstream_calls(members: Members, primary: Member) -> Iterator[Action]:
+def upstream_calls(known: DecisionInput) -> Iterator[Action]:
     """Yield a call for each member whose upstreams are not those of its role, the primary first.
 
     A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.
     A restored channel of the primary is removed before: it may deliver the same transactions.
     """
-    upstreams = members.record.upstreams if members.record is not None else ()
-    for server in (primary, *members.responding()) if upstreams else ():
-        if server.role is Role.DEPOSED or (server is primary and members.has_restored_channel(primary)):
+    upstreams, primary = known.cluster.upstreams, known.primary
+    for server in (primary, *known.cluster.responding) if upstreams else ():
+        if server.role is Role.DEPOSED or (server is primary and has_restored_channel(primary, known)):
             continue
         if server.reading is not None and upstream_steps(server.reading, upstreams, is_primary=server is primary):
             reason = "its upstreams differ from the record"
-            yield members.action(Row.DRIFT, RecoveryKind.UPSTREAM, server.key, reason, primary.key)
+            yield known.action(Row.DRIFT, RecoveryKind.UPSTREAM, server.key, reason, primary.key)

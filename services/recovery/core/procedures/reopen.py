@@ -21,6 +21,7 @@ from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.operations import SetReadOnly, SetSemiSync
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 
 
@@ -41,14 +42,16 @@ def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
 
 
 def plan_writable(situation: Situation) -> Plan:
-    """Plan to make a read-only primary writable, and to remove a channel that its restart has restored."""
+    """Plan to make a read-only primary writable, and to remove a channel that a restart or a switchover has left."""
     primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
+    record = situation.cluster.record_at(primary.key)
+    is_owed = not restarted and record is not None and record.owes_writes
     setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"
-    if not getattr(situation.policy, setting):
+    if not (is_owed or getattr(situation.policy, setting)):
         return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
     if silent := silence(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    needs_cleanup = restarted and primary.writable and (primary.channels or primary.is_partly_fenced)
+    needs_cleanup = (restarted or is_owed) and primary.writable and (primary.channels or primary.is_partly_fenced)
     if primary.read_only is not True and not needs_cleanup:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
     if primary.group is not None:
@@ -56,20 +59,20 @@ def plan_writable(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
     # A power cut can restore the channel that a promotion has removed. That of the declared co-primary stays.
     sources = [instance_of(situation.snapshot, source) for source in primary.sources]
-    partner = next(
-        (source.key for source in sources if restarted and source.server_uuid == situation.cluster.partner != ""), None
-    )
+    partners = (source.key for source in sources if source.server_uuid == situation.cluster.partner != "")
+    partner = next(partners, None) if restarted or is_owed else None
+    is_demoted = is_owed and all(channel.io_state is ThreadState.OFF for channel in primary.channels)
     for source in sources:
         # A silent replica may have been promoted by hand; that matters only while this server takes no writes.
         is_harmless = source.key in situation.cluster.replaced or not silence(source) or primary.writable
         is_restored = restarted and is_harmless and source.cluster_id == primary.cluster_id and partner is None
-        if not is_restored and source.key != partner:
+        if not (is_restored or is_demoted or source.key == partner):
             return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
     operations = (*before_writes(situation, primary), SetReadOnly(False))
     steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
-    if (sources or (restarted and primary.channels_left_over)) and partner is None:
+    if (sources or ((restarted or is_owed) and primary.channels_left_over)) and partner is None:
         steps[:0] = _removal_of_channels(primary)
-    steps += upstream_steps(primary, situation.cluster.upstreams, is_primary=True, starts=restarted)
+    steps += upstream_steps(primary, situation.cluster.upstreams, is_primary=True, starts=restarted or is_owed)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 
 

@@ -14,6 +14,7 @@ from services.recovery.core.model.step import StepKind, StepState
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 
 class Waiver(enum.Enum):
@@ -28,6 +29,11 @@ class Waiver(enum.Enum):
     CO_PRIMARY = "it is one of an intended pair of co-primaries"
     GROUP_MEMBER = "its Galera cluster or replication group decides where writes are accepted"
     OVERRIDE = "an operator has allowed this"
+
+
+class _Contact(enum.Enum):
+    RESPONDS = enum.auto()
+    SILENT = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,36 +102,74 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
     return f"may still be writable ({member.reading.error}){required}"
 
 
-def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
-    policy, responds = situation.policy, member.reading.last_check_valid
-    if member.key == situation.failed:
-        if policy.fence_required:
+def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
+    """Return why a server that may accept writes does not forbid them on the target; the first row that matches."""
+    policy = situation.policy
+    contact = _Contact.RESPONDS if server.reading.last_check_valid else _Contact.SILENT
+    match _role_in_recovery(server, situation), contact:
+        case Role.PRIMARY, _ if policy.fence_required:
             return None
-        if situation.is_forced:
+        case Role.PRIMARY, _ if situation.is_forced:
             return Waiver.OVERRIDE
-        if situation.is_locked_out and situation.kind.counts_as_promotion:
+        case Role.PRIMARY, _ if situation.kind.counts_as_promotion and situation.is_locked_out:
             return Waiver.STALLED_PRIMARY
-        is_dead = situation.kind.counts_as_promotion and not responds and not situation.refused_fence
-        return Waiver.FAILED_PRIMARY if is_dead else None
-    if member.key in situation.maybe_promoted:
-        available = policy.loss_rule is LossRule.AVAILABILITY_FIRST and not policy.fence_required
-        replaceable = available and member.key in situation.ended and target != situation.failed
-        return Waiver.ENDED_CANDIDATE if replaceable and not responds else None
-    if member.group is not None and member.group.name:
-        return Waiver.GROUP_MEMBER
-    if responds and member.stalled and member.tx_read_only and member.key in situation.cluster.replaced:
-        return Waiver.STALLED_PRIMARY
-    if responds:
-        in_pair = situation.failed in member.sources and member.key in situation.primary.sources
-        is_demoted = situation.steps_on(situation.primary, StepKind.DEMOTE)  # That channel does not make a pair.
-        if in_pair and not is_demoted and target is None:  # The failover of a pair keeps this one as its primary.
-            return Waiver.CO_PRIMARY
-        attempts = situation.steps_on(member, StepKind.MAKE_READ_ONLY)
-        if any(step.state is StepState.FAILED for step in attempts) and not situation.acts_as_primary(member):
-            return Waiver.BUSY_REPLICA  # The setting waits behind an applier that executes a long statement.
-        return Waiver.OVERRIDE if member.sources and member.key in situation.cluster.hands_off else None
-    if member.read_only is None or not situation.acts_as_primary(member):
-        return Waiver.SILENT_REPLICA
-    if situation.cluster.record is None or member.key in situation.cluster.replaced:
-        return Waiver.FORMER_PRIMARY
-    return Waiver.OVERRIDE if situation.is_forced else None
+        case Role.PRIMARY, _Contact.SILENT if situation.kind.counts_as_promotion and not situation.refused_fence:
+            return Waiver.FAILED_PRIMARY
+        case Role.CLAIMED, _Contact.SILENT if _is_replaceable_candidate(server, target, situation):
+            return Waiver.ENDED_CANDIDATE
+        case Role.PRIMARY | Role.CLAIMED, _:
+            return None
+        case _ if server.group is not None and server.group.name:
+            return Waiver.GROUP_MEMBER
+        case Role.DEPOSED, _Contact.RESPONDS if server.stalled and server.tx_read_only:
+            return Waiver.STALLED_PRIMARY
+        case _, _Contact.RESPONDS if target is None and _is_co_primary(server, situation):
+            return Waiver.CO_PRIMARY  # The failover of a pair keeps this one as its primary.
+        case _, _Contact.RESPONDS if _is_busy_replica(server, situation):
+            return Waiver.BUSY_REPLICA
+        case _, _Contact.RESPONDS if server.sources and server.key in situation.cluster.hands_off:
+            return Waiver.OVERRIDE
+        case Role.REPLICA | Role.DEPOSED | None, _Contact.SILENT if not _was_seen_as_primary(server, situation):
+            return Waiver.SILENT_REPLICA
+        case Role.DEPOSED | None, _Contact.SILENT:
+            return Waiver.FORMER_PRIMARY
+        case _, _Contact.SILENT if situation.is_forced:
+            return Waiver.OVERRIDE
+    return None
+
+
+def _role_in_recovery(server: Instance, situation: Situation) -> Role | None:
+    """Return the role that the waivers distinguish; None: the cluster has no record.
+
+    `PRIMARY` is the server that this recovery is about, and `CLAIMED` one that it may have promoted. `RIVAL` is one
+    that others may have promoted, and `DEPOSED` any that has been replaced.
+    """
+    if server.key == situation.failed:
+        return Role.PRIMARY
+    if server.key in situation.maybe_promoted:
+        return Role.CLAIMED
+    if situation.cluster.record is None:
+        return None
+    if server.key in situation.cluster.replaced:
+        return Role.DEPOSED
+    return Role.RIVAL if server.key in situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL) else Role.REPLICA
+
+
+def _is_replaceable_candidate(candidate: Instance, target: InstanceKey | None, situation: Situation) -> bool:
+    is_available = situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST and not situation.policy.fence_required
+    return is_available and candidate.key in situation.ended and target != situation.failed
+
+
+def _is_co_primary(server: Instance, situation: Situation) -> bool:
+    is_demoted = situation.steps_on(situation.primary, StepKind.DEMOTE)  # That channel does not make a pair.
+    return situation.failed in server.sources and server.key in situation.primary.sources and not is_demoted
+
+
+def _is_busy_replica(server: Instance, situation: Situation) -> bool:
+    """Return whether `read_only` could not be set on a replica: it waits behind an applier with a long statement."""
+    attempts = situation.steps_on(server, StepKind.MAKE_READ_ONLY)
+    return any(step.state is StepState.FAILED for step in attempts) and not situation.acts_as_primary(server)
+
+
+def _was_seen_as_primary(server: Instance, situation: Situation) -> bool:
+    return server.read_only is not None and situation.acts_as_primary(server)

@@ -19,7 +19,7 @@ from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import StartReplica, StopReplica, dialect_of, sql_of
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, extra_of
 from services.shared.mysql.gtid import (
     GtidFormatError,
     GtidSet,
@@ -79,7 +79,8 @@ def union_all(flavor: Flavor, sets: Iterable[GtidSet]) -> GtidSet:
     return whole
 
 
-def _parse(flavor: Flavor | None, text: str) -> GtidSet | None:
+def parsed(flavor: Flavor | None, text: str) -> GtidSet | None:
+    """Return the GTID set of a text; None: its flavor or its format is unknown."""
     if flavor is None:
         return None
     try:
@@ -92,12 +93,12 @@ def executed(instance: Instance) -> GtidSet | None:
     """Return the executed set of an instance as last seen; None if it was never read or cannot be parsed."""
     if not instance.executed_gtid_set and instance.reading.last_seen_time is None:
         return None
-    return _parse(instance.flavor, instance.executed_gtid_set)
+    return parsed(instance.flavor, instance.executed_gtid_set)
 
 
 def purged(instance: Instance) -> GtidSet | None:
     """Return the transactions purged from the binary logs of an instance; None if the set cannot be parsed."""
-    return _parse(instance.flavor, instance.purged_gtid_set)
+    return parsed(instance.flavor, instance.purged_gtid_set)
 
 
 def channel_from(instance: Instance, source: InstanceKey) -> ReplicationChannel | None:
@@ -119,7 +120,7 @@ def received(instance: Instance, source: InstanceKey) -> GtidSet | None:
     channel = channel_from(instance, source)
     if base is None or channel is None:
         return base
-    relayed = _parse(instance.flavor, channel.received_gtid_set)
+    relayed = parsed(instance.flavor, channel.received_gtid_set)
     return None if relayed is None else union(base, relayed)
 
 
@@ -187,7 +188,7 @@ def from_other_sources(replica: Instance, source: InstanceKey, known: Iterable[G
     assert isinstance(family, MysqlGtidSet)
     mine, others = empty_set(replica.flavor), empty_set(replica.flavor)
     for channel in replica.channels:
-        relayed = _parse(replica.flavor, channel.received_gtid_set) or empty_set(replica.flavor)
+        relayed = parsed(replica.flavor, channel.received_gtid_set) or empty_set(replica.flavor)
         mine, others = (union(mine, relayed), others) if channel.source == source else (mine, union(others, relayed))
     own = {channel.source_uuid for channel in replica.channels if channel.source == source}
     assert isinstance(mine, MysqlGtidSet)
@@ -246,7 +247,7 @@ def held(
     everything = received(replica, failed.key)
     if everything is None or replica.flavor is None:
         return Held(None, None)
-    errant = _parse(replica.flavor, replica.errant_gtid_set) or empty_set(replica.flavor)
+    errant = parsed(replica.flavor, replica.errant_gtid_set) or empty_set(replica.flavor)
     had = executed(failed)
     if isinstance(everything, MysqlGtidSet) and isinstance(had, MysqlGtidSet):
         own = everything.only_uuids(uuid for uuid in replica_uuids if uuid)
@@ -265,9 +266,9 @@ def unapplied(replica: Instance, source: InstanceKey) -> GtidSet | None:
     state, channel, own = replica.mariadb_gtid_state, channel_from(replica, source), [replica.server_id]
     if state and channel and isinstance(done, MariadbGtidSet) and done != (replicated := done.without_servers(own)):
         # Local writes advance the position of a MariaDB server, whatever its applier has done.
-        relayed = _parse(replica.flavor, channel.received_gtid_set)
+        relayed = parsed(replica.flavor, channel.received_gtid_set)
         if isinstance(relayed, MariadbGtidSet):
-            applied = _parse(replica.flavor, state.replica_position)
+            applied = parsed(replica.flavor, state.replica_position)
             return without(missing(relayed.without_servers(own), replicated), applied)
     return None if has is None or done is None else missing(has, done)
 
@@ -307,7 +308,7 @@ def salvage(replica: Instance, source: InstanceKey) -> tuple[str, ...]:
 def as_applied(replica: Instance, fetched: str = "") -> Instance:
     """Return a replica as it is once it has applied its relay logs, and a further GTID set."""
     parts = (
-        _parse(replica.flavor, fetched),
+        parsed(replica.flavor, fetched),
         executed(replica),
         *(received(replica, source) for source in replica.sources),
     )
@@ -317,6 +318,25 @@ def as_applied(replica: Instance, fetched: str = "") -> Instance:
         applied = filter(None, (state.replica_position, *(channel.received_gtid_set for channel in replica.channels)))
         replica = replace(replica, mariadb_gtid_state=replace(state, replica_position=",".join(applied)))
     return replace(replica, executed_gtid_set=str(everything), channels=tuple(channels))
+
+
+def own_transactions(server: Instance, primary: Instance | None) -> Comparison:
+    """Return the transactions that a server has written itself, and that a primary lacked when it was last read."""
+    has = executed(server)
+    if has is None or server.allows_anonymous:
+        return Unknown(f"the GTIDs of {server.key} do not show all its transactions")
+    if isinstance(has, MysqlGtidSet):
+        own: GtidSet = has.only_uuids(filter(None, [server.server_uuid]))
+    else:  # A position shows only the newest writer of each domain.
+        own = missing(has, has.without_servers([server.server_id]))
+    if not own:
+        return Same()
+    known = None if primary is None else executed(primary)
+    if primary is None or type(known) is not type(has):
+        return Unknown("the primary was not read")
+    if isinstance(has, MariadbGtidSet):
+        return compare(server, primary)
+    return Has(lacking) if (lacking := without(own, known)) else Same()
 
 
 def has_own_transactions(server: Instance, primary: Instance) -> bool:

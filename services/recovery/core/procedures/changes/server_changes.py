@@ -230,10 +230,10 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     situation = _situation(context, instance)
     if objection := why_second_writer(possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, objection)
-    if claimed := context.cluster.addresses_of(Role.CLAIMED):
+    if claimed := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
-            f"{claimed[0]} was promoted in place of {instance.key}, and may have newer writes:"
+            f"{claimed[0]} may have been promoted in place of {instance.key}, and may have newer writes:"
             " `primacy blockers` shows how to keep either",
         )
     if objection := why_abandons(situation, instance):

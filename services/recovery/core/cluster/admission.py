@@ -1,0 +1,72 @@
+"""Which of the servers that discovery proposes become members, and which members have left. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.decision import DecisionInput
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.notes import unread_identity
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.cluster.situation import sources_above
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+
+
+def with_admissions(known: DecisionInput) -> DecisionInput:
+    """Add the replicas that the record lacks, and remove members whose address another member has taken."""
+    record = known.cluster.record
+    assert record is not None
+    recorded = {member.server_uuid for member in record.members}
+    proposed = {server.server_uuid: server for server in known.cluster.servers if server.server_uuid not in recorded}
+    admitted = (
+        MemberRecord(uuid, server.key, role)
+        for uuid, server in proposed.items()
+        if uuid and (role := _role_of_new(server, record, known)) is not None
+    )
+    known = known.with_members((*record.members, *admitted))
+
+    cluster = known.cluster
+    present = {member.key for member in cluster.members if member.instance is not None}
+    staying = (
+        member
+        for member in cluster.members
+        if member.role is Role.PRIMARY or member.instance is not None or member.key not in present
+    )
+    return known.with_members([_placed(member, cluster) for member in staying])
+
+
+def _role_of_new(server: Instance, record: ClusterRecord, known: DecisionInput) -> Role | None:
+    if (unread := record.member(unread_identity(server.key))) is not None:
+        return unread.role
+    other = known.other_record(server.server_uuid)
+    if other is not None and other.role is Role.PRIMARY:
+        return None
+    if other is not None or server.server_uuid in record.forgotten:
+        return Role.REPLICA if known.cluster.is_current(server) and server.replicating else None
+    return Role.REPLICA if server.sources or server.group is not None else None
+
+
+def _placed(member: Member, cluster: Cluster) -> MemberRecord:
+    """Return the record of a member with its present address, and with a subcluster if the cluster has a standby."""
+    record = member.record
+    if cluster.subclusters and not record.subcluster:
+        record = replace(record, subcluster=_subcluster_of_new(member, cluster))
+    has_moved = member.role is not Role.PRIMARY and member.reading is not None and member.key != record.endpoint
+    return replace(record, endpoint=member.key) if has_moved else record
+
+
+def _subcluster_of_new(member: Member, cluster: Cluster) -> str:
+    """Return the subcluster of its predecessor at its address, else of its source, else of its site."""
+    placed = [other for other in cluster.members if other.record.subcluster]
+    above = sources_above(cluster.snapshot, member.key)
+    site = member.instance.data_center if member.instance is not None else ""
+    for neighbours in (
+        [other for other in placed if other.key == member.key],
+        [other for other in placed if other.key in above and other.role is not Role.PRIMARY],
+        [other for other in placed if other.instance is not None and site and other.instance.data_center == site],
+    ):
+        if len(names := {other.record.subcluster for other in neighbours}) == 1:
+            return names.pop()
+    return cluster.active_subcluster

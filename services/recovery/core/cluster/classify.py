@@ -1,0 +1,60 @@
+"""Classifies a member once, by its record and its reading. The decision and the guards match on the result. Pure."""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.servers.positions import executed, parsed, without
+from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.instance import Instance
+from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.role import Role
+
+
+class State(enum.Enum):
+    """What has happened to a member since the record last confirmed it."""
+
+    SAME_PROCESS = "same process"
+    """It responds from the recorded mysqld process."""
+    UNCONFIRMED = "unconfirmed"
+    """It responds, and the record names no process: it is new, or a replica without `read_only`."""
+    RESTARTED = "restarted"
+    """It responds from another process."""
+    LOST_DATA = "lost data"
+    """It has restarted without transactions that it is known to have had."""
+    OTHER_SERVER = "other server"
+    """A server with another UUID responds at its address."""
+    SILENT = "silent"
+    """Its last probe has failed."""
+    UNREAD = "unread"
+    """It has not been read since primacy last changed it or its role."""
+
+
+NEW_PROCESS: Final = (State.RESTARTED, State.LOST_DATA)
+ABSENT: Final = (State.OTHER_SERVER, State.SILENT)
+
+
+def classify(
+    record: MemberRecord, instance: Instance | None, reading: Instance | None, other_server: Instance | None
+) -> State:
+    """Return the state of a member; the arguments are the attributes of `Member`."""
+    if other_server is not None:
+        return State.OTHER_SERVER
+    if reading is None:
+        return State.SILENT if instance is None or instance.reading.has_failed else State.UNREAD
+    match match_process(reading, record.process):
+        case ProcessMatch.SAME:
+            return State.SAME_PROCESS
+        case ProcessMatch.UNKNOWN:
+            return State.UNCONFIRMED
+        case ProcessMatch.OTHER:
+            has_lost_data = reading.rewind is not None or lost_of_record(record, reading)
+            return State.LOST_DATA if has_lost_data else State.RESTARTED
+
+
+def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
+    """Return the transactions that the primary had when it was confirmed, and lacks now; None: none are recorded."""
+    had = parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
+    return None if had is None else without(had, executed(reading))

@@ -1,0 +1,284 @@
+"""The conditions in the rows of `decide`. Each is a statement about one member. Pure.
+
+The first line of each docstring explains the condition in `docs/concepts/roles.md`.
+"""
+
+from __future__ import annotations
+
+from services.recovery.core.cluster import evidence
+from services.recovery.core.cluster.classify import State, lost_of_record
+from services.recovery.core.cluster.decision import Action, DecisionInput, Row
+from services.recovery.core.cluster.member import Member, is_receiving
+from services.recovery.core.cluster.obstacles import obstacle_of
+from services.recovery.core.model.plan import PlanRefusal
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.servers.positions import own_transactions
+from services.recovery.core.servers.replicate_from import why_out_of_order
+from services.shared.mysql.extra_transactions import Same, Unknown
+from services.shared.registry.policy import Mode
+from services.shared.topology.channel import BINLOG_UNAVAILABLE
+from services.shared.topology.role import REPLACED, Role
+
+# Any member.
+
+
+def takes_writes(member: Member, _: DecisionInput) -> bool:
+    """The server at its address is writable, or commits writes of privileged accounts."""
+    return member.takes_writes
+
+
+def is_read_only(member: Member, _: DecisionInput) -> bool:
+    """It has `read_only`."""
+    return member.is_read_only
+
+
+def is_writable(member: Member, _: DecisionInput) -> bool:
+    """It lacks `read_only`, and can commit."""
+    return member.reading is not None and member.reading.writable
+
+
+def is_only_watched(_: Member, known: DecisionInput) -> bool:
+    """The mode of the cluster is not `act`."""
+    return known.cluster.policy.mode is not Mode.ACT
+
+
+# Promotions by others.
+
+
+def is_promoted(member: Member, _: DecisionInput) -> bool:
+    """It is writable and receives nothing, and either has no channel or was read-only in this process."""
+    reading = member.reading
+    if reading is None or not reading.writable or is_receiving(reading):
+        return False
+    return member.state is State.SAME_PROCESS or not reading.channels_in_use
+
+
+def may_have_branched(member: Member, known: DecisionInput) -> bool:
+    """It has no channel, and has or may have transactions of its own that the primary lacks."""
+    if member.reading is None or member.reading.channels_in_use:
+        return False
+    return not isinstance(own_transactions(member.reading, known.primary.instance), Same)
+
+
+def primary_has_continued(member: Member, known: DecisionInput) -> bool:
+    """The primary has not restarted, and has taken writes since this member got its role."""
+    primary = known.primary
+    if primary.reading is None or primary.has_restarted or is_out(primary, known):
+        return False
+    return known.cluster.is_read_after_change(primary.reading, member.key)
+
+
+def primary_is_in_service(_: Member, known: DecisionInput) -> bool:
+    """The primary is not out."""
+    return not is_out(known.primary, known)
+
+
+def primary_is_abandoned(member: Member, known: DecisionInput) -> bool:
+    """The primary has become a replica, or no other replica of it responds."""
+    return bool(known.primary.sources) or all(replica.key == member.key for replica in evidence.witnesses(known))
+
+
+def is_in_group_of_primary(member: Member, known: DecisionInput) -> bool:
+    """It belongs to the replication group or Galera cluster of the primary."""
+    own, of_primary = (server.group if server else None for server in (member.instance, known.primary.instance))
+    return own is not None and of_primary is not None and own.name == of_primary.name
+
+
+def is_followed_by_primary(member: Member, known: DecisionInput) -> bool:
+    """The primary is its read-only replica, and provably has nothing more; the cluster is not paused."""
+    primary = known.primary
+    follows = primary.is_read_only and primary.replicates and member.key in primary.sources and not member.sources
+    return follows and isinstance(primary.compared_with(member), Same) and not known.cluster.is_paused(known.now)
+
+
+def may_write_by_design(member: Member, known: DecisionInput) -> bool:
+    """It is in a group, or it is the declared co-primary, and it and the primary receive from each other."""
+    reading, primary = member.reading, known.primary.instance
+    assert reading is not None
+    if reading.group is not None:
+        return True
+    if member.record.server_uuid != known.cluster.partner or primary is None:
+        return False
+    return is_receiving(reading, primary.key) and is_receiving(primary, member.key)
+
+
+# Replicas.
+
+
+def follows(member: Member, known: DecisionInput) -> bool:
+    """It replicates from the primary or from a `replica`."""
+    return member.replicates and _role_of_source(member, known) in (Role.PRIMARY, Role.REPLICA)
+
+
+def is_attached(member: Member, known: DecisionInput) -> bool:
+    """It follows, and takes no writes."""
+    return follows(member, known) and not member.takes_writes
+
+
+def has_replaced_source(member: Member, known: DecisionInput) -> bool:
+    """Its source is `deposed`, `fenced`, `diverged` or `copying`."""
+    return _role_of_source(member, known) in REPLACED
+
+
+def _role_of_source(member: Member, known: DecisionInput) -> Role | None:
+    keys = member.sources
+    sources = (source for source in known.cluster.members if source.key in keys)
+    source = min(sources, key=lambda source: source.instance is None, default=None)
+    return None if source is None else source.role
+
+
+def would_skip(member: Member, known: DecisionInput) -> bool:
+    """MariaDB: it would skip transactions if it resumed from the primary, whose log is out of order."""
+    cluster, primary = known.cluster, known.primary.reading
+    if member.reading is None or primary is None or (member.role is Role.REPLICA and member.replicates):
+        return False
+    return bool(why_out_of_order(member.reading, primary, cluster.snapshot, cluster.inherited))
+
+
+def cannot_apply(member: Member, known: DecisionInput) -> bool:
+    """A rejoin has failed, and its channel from the primary has an error that only a copy removes."""
+    channels = member.reading.channels if member.reading is not None and member.record.failures else ()
+    return any(
+        channel.source == known.primary.key and (channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
+        for channel in channels
+    )
+
+
+def was_primary(member: Member, known: DecisionInput) -> bool:
+    """It was the primary in an earlier epoch."""
+    return known.cluster.record is not None and member.record.server_uuid in known.cluster.record.former_uuids
+
+
+def is_reinstalled(member: Member, _: DecisionInput) -> bool:
+    """The server at its address has no source."""
+    return member.other_server is not None and not member.other_server.sources
+
+
+def may_rejoin(member: Member, known: DecisionInput) -> bool:
+    """Its policy has `rejoin_automatically`."""
+    return known.policy_of(member.key).rejoin_automatically
+
+
+def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
+    """No gate and no guard objects to its rejoin."""
+    return obstacle_of(rejoin_of(Row.RETURNED, member, known), known) is None
+
+
+def needs_copy(member: Member, known: DecisionInput) -> bool:
+    """Its rejoin is refused, and waiting for the primary would not change that."""
+    obstacle = obstacle_of(rejoin_of(Row.REJOIN, member, known), known)
+    plan = obstacle.plan if obstacle is not None else None
+    return plan is not None and plan.refusal is not PlanRefusal.SUCCESSOR_LAGGING
+
+
+def rejoin_of(row: Row, member: Member, known: DecisionInput) -> Action:
+    reason = f"it has the role `{member.role.value}`"
+    return known.action(row, RecoveryKind.REJOIN, member.key, reason, known.primary.key)
+
+
+def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
+    """Its policy has `rejoin_automatically` and `rebuild_automatically`, and no restart of the primary is in doubt."""
+    policy = known.policy_of(member.key)
+    return policy.rejoin_automatically and policy.rebuild_automatically and not known.primary.has_restarted
+
+
+# The primary.
+
+
+def is_out(primary: Member, known: DecisionInput) -> bool:
+    """It takes no writes, its failure is confirmed, or it is silent and has no replica left that could confirm that."""
+    if evidence.failure_of_primary(known) is not None:
+        return True
+    if primary.state is State.SILENT:
+        return primary.instance is None or not evidence.witnesses(known)
+    return primary.state is not State.UNREAD and not primary.takes_writes
+
+
+def has_failed(_: Member, known: DecisionInput) -> bool:
+    """Analysis has confirmed that it is dead or stalled."""
+    return evidence.failure_of_primary(known) is not None
+
+
+def has_findings(_: Member, known: DecisionInput) -> bool:
+    """Analysis reports something in its cluster, such as a read-only primary or a dead replica with replicas."""
+    return bool(known.findings)
+
+
+def is_contested(_: Member, known: DecisionInput) -> bool:
+    """A member is `claimed` or a `rival`."""
+    return bool(known.cluster.contenders)
+
+
+def is_uncontested(_: Member, known: DecisionInput) -> bool:
+    """No member is `claimed` or a `rival`."""
+    return not known.cluster.contenders
+
+
+def has_certain_successor(primary: Member, known: DecisionInput) -> bool:
+    """One member is `claimed` and promoted, none is a `rival`, and a primary that responds can be compared with it."""
+    match known.cluster.contenders:
+        case [successor] if successor.role is Role.CLAIMED and is_promoted(successor, known):
+            return primary.reading is None or not isinstance(primary.compared_with(successor), Unknown)
+    return False
+
+
+def is_behind_member(_: Member, known: DecisionInput) -> bool:
+    """A member that responds has transactions that it has lost."""
+    return bool(evidence.lost_in_restart(known))
+
+
+def may_be_behind_silent_replica(_: Member, known: DecisionInput) -> bool:
+    """A replica that does not respond may have transactions that it has lost."""
+    return bool(evidence.unreachable_replicas(known))
+
+
+def is_behind(primary: Member, known: DecisionInput) -> bool:
+    """A member has transactions that it has lost, or a silent replica may have them."""
+    return may_be_behind_silent_replica(primary, known) or is_behind_member(primary, known)
+
+
+def has_kept_all(primary: Member, known: DecisionInput) -> bool:
+    """It is not behind, by readings of all members since its restart."""
+    return evidence.is_compared_with_all(known) and not is_behind(primary, known)
+
+
+def needs_manual_promotion(primary: Member, known: DecisionInput) -> bool:
+    """It is gone or behind, and no replica responds that a failover could use, but another member does."""
+    if primary.takes_writes or known.open is not None:
+        return False
+    is_gone = primary.is_absent and is_out(primary, known)
+    is_lost = is_gone or (primary.has_restarted and is_behind_member(primary, known))
+    return is_lost and bool(evidence.manual_candidates(known))
+
+
+def needs_reopening(primary: Member, known: DecisionInput) -> bool:
+    """It is read-only or partly fenced, or a restart has restored its channel from a former primary."""
+    assert primary.reading is not None
+    return primary.is_read_only or primary.reading.is_partly_fenced or has_restored_channel(primary, known)
+
+
+def is_open(primary: Member, known: DecisionInput) -> bool:
+    """It is writable, and needs no reopening."""
+    return is_writable(primary, known) and not needs_reopening(primary, known)
+
+
+def has_restored_channel(primary: Member, known: DecisionInput) -> bool:
+    """A restart has restored its channel from a former primary: a power cut can undo the removal of a channel."""
+    channels = primary.reading.channels if primary.reading is not None and primary.has_restarted else ()
+    sources = {channel.source for channel in channels}  # Also of a left-over channel, which the start has started.
+    return any(
+        member.key in sources and was_primary(member, known) and member.record.server_uuid != known.cluster.partner
+        for member in known.cluster.others
+    )
+
+
+def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
+    """A failover or switchover has blocked its writes, promoted no other server, and could not roll back."""
+    return primary.record.owes_writes
+
+
+def has_outdated_record(primary: Member, _: DecisionInput) -> bool:
+    """The record says that it is owed writes, or names transactions that a reset of its binary log has removed."""
+    reading = primary.reading
+    assert reading is not None
+    return primary.record.owes_writes or (reading.rewind is not None and bool(lost_of_record(primary.record, reading)))

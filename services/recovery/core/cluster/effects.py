@@ -1,0 +1,142 @@
+"""What a row of `decide` does with a member: it changes its record, calls for a procedure, or waits. Pure.
+
+The first line of each docstring explains the effect in `docs/concepts/roles.md`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from services.recovery.core.cluster import evidence, remedies
+from services.recovery.core.cluster.classify import State
+from services.recovery.core.cluster.conditions import rejoin_of
+from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.role import Role
+
+_REASONS: Final = {
+    Row.DEPOSED: "it takes writes, but has the role `{role}`",
+    Row.FENCE_LIFTED: "it takes writes, but has the role `{role}`",
+    Row.STARTED_WRITABLE: "it is a replica, and has started writable",
+    Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
+    Row.NOT_COMPARED: "it has the role `{role}`",
+    Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
+    Row.OTHER_WRITER: "another server has the address of the primary",
+    Row.OTHER_SERVER: "another server has the address of the primary",
+}
+
+# Notes.
+
+
+def confirm(member: Member) -> MemberRecord:
+    """Record its process: of the primary with its position, of any other member only if it is read-only."""
+    reading = member.reading
+    assert reading is not None
+    if member.role is Role.PRIMARY:
+        return replace(member.record, process=reading.process, position=reading.executed_gtid_set, owes_writes=False)
+    process = reading.process if reading.read_only else 0
+    return member.record if process == member.record.process else replace(member.record, process=process)
+
+
+def confirm_as_replica(member: Member) -> MemberRecord:
+    """Give it the role `replica`, and confirm it."""
+    return replace(confirm(member), role=Role.REPLICA)
+
+
+def exempt_as_replica(member: Member) -> MemberRecord:
+    """Give it the role `replica` without a process, so that it may start writable."""
+    return replace(member.record, role=Role.REPLICA, process=0)
+
+
+def keep(member: Member) -> MemberRecord:
+    """Leave its record as it is."""
+    return member.record
+
+
+# Procedures.
+
+
+def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Make the server at its address read-only; compare any member but the primary with the primary."""
+    primary = known.primary
+    compared_with = primary.key if primary.reading is not None and member is not primary else None
+    reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
+    yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, reason, compared_with)
+
+
+def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Promote a replica in its place."""
+    yield known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))
+
+
+def _loss(known: DecisionInput) -> str:
+    lost = evidence.lost_in_restart(known)
+    return f"it has lost transactions in a restart: {lost}" if lost else "it has lost transactions"
+
+
+def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Run a failover, with all its guards, whose target is the `claimed` member."""
+    (successor,) = known.cluster.contenders
+    reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
+    adoption = known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
+    failure = evidence.failure_of_primary(known)
+    yield adoption if failure is None else replace(adoption, finding=failure, is_reported=True)
+
+
+def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Action]:
+    """Start the recovery of each finding of analysis, the most urgent first."""
+    return (Action(row, finding, is_reported=True) for finding in known.findings)
+
+
+def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Remove a channel that it should not have, and make it writable."""
+    if not primary.has_restarted:
+        yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "a recovery has left it read-only")
+    elif primary.takes_writes and primary.reading is not None and primary.reading.channels:
+        reason = "it has restarted with the channel from its predecessor"
+        yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
+    else:
+        yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+
+
+def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Fence it and compare it with the primary; attach it if it has nothing more."""
+    yield rejoin_of(row, member, known)
+
+
+def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Export what only it has, and replace its data with a copy."""
+    reason = f"it has the role `{member.role.value}`"
+    yield known.action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
+
+
+# Waits for an operator.
+
+
+def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice compares the primary with its rivals, and offers `adopt`, `split` or `rebuild`."""
+    contenders = known.cluster.contenders
+    is_passing = known.open is not None or all(contender.state is State.UNREAD for contender in contenders)
+    if known.cluster.with_role(Role.RIVAL) or not is_passing:  # Every promotion claims its server for a moment.
+        yield known.wait(row, None, member.key, *remedies.of_rivals(known))
+
+
+def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice names the most complete member, for `adopt`."""
+    remedy = remedies.of_missing_replica(primary, evidence.manual_candidates(known))
+    yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
+
+
+def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice is to start the silent replicas, or to `forget` them."""
+    remedy = remedies.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
+    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
+
+
+def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice is `rebuild`."""
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_rebuild(member))

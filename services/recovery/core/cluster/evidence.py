@@ -1,0 +1,140 @@
+"""What the readings prove about a primary: that it has failed, or what it has lost in a restart. Pure."""
+
+from __future__ import annotations
+
+from services.recovery.core.cluster.classify import State, lost_of_record
+from services.recovery.core.cluster.decision import DecisionInput
+from services.recovery.core.cluster.member import Member, is_receiving
+from services.recovery.core.model.finding import Finding
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
+from services.recovery.core.servers.positions import common, executed, parsed, received, without
+from services.recovery.core.servers.replicate_from import has_filters
+from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+
+# Failures.
+
+
+def failure_of_primary(known: DecisionInput) -> Finding | None:
+    """Return the finding of analysis that calls for a failover of the primary."""
+    for finding in known.findings:
+        is_failure = finding.actionable and finding.recovery is not None and finding.recovery.counts_as_promotion
+        if is_failure and finding.instance == known.primary.key and is_current(finding, known):
+            return finding
+    return None
+
+
+def is_current(finding: Finding, known: DecisionInput) -> bool:
+    """Return whether the readings behind a finding count."""
+    kind, primary = finding.recovery, known.cluster.primary
+    if kind is RecoveryKind.READ_ONLY_PRIMARY and primary is not None and finding.instance == primary.key:
+        return primary.is_read_only
+    if kind is None or not kind.counts_as_promotion:
+        return True
+    if primary is not None and finding.instance != primary.key:  # Its replicas may have been moved just now.
+        return not known.cluster.awaits_reading
+    failed = known.cluster.snapshot.instances.get(finding.instance)
+    if primary is not None and primary.has_restarted and failed is not None and not failed.stalled:
+        return False  # The finding is about its former process.
+    if failed is None or known.gate_time is None:
+        return True
+    probe_times = (failed.reading.last_attempted_check_time, failed.reading.last_checked_time)
+    if max(filter(None, probe_times), default=known.gate_time) < known.gate_time:
+        return False
+    # Analysis may not have judged the newer reading yet.
+    return failed.reading.has_failed or failed.stalled or (finding.detect_time or known.now) >= known.gate_time
+
+
+def witnesses(known: DecisionInput) -> list[Instance]:
+    """Return the replicas that could confirm a failure of the primary: they respond, and were not promoted."""
+    promoted = {member.key for member in known.cluster.contenders}
+    replicas = known.cluster.snapshot.direct_replicas(known.primary.key)
+    return [replica for replica in replicas if replica.reading.last_check_valid and replica.key not in promoted]
+
+
+def manual_candidates(known: DecisionInput) -> list[Member]:
+    """Return the members that only an operator can promote, if no replica responds that a failover could use."""
+    cluster = known.cluster
+    responding = [member for member in cluster.responding if not _has_unfiltered_original(member, known)]
+    # A requested failover can also use the replicas of a dead replica.
+    sources = {known.primary.key, *(member.key for member in cluster.with_role(Role.REPLICA) if member.is_absent)}
+    if any(not sources.isdisjoint(member.sources) for member in responding):
+        return []
+    if any(member.state is State.UNREAD for member in cluster.others):
+        return []
+    return [
+        member
+        for member in responding
+        if member.role is not Role.COPYING and member.is_read_only
+        if member.reading is not None and member.reading.group is None
+    ]
+
+
+def _has_unfiltered_original(member: Member, known: DecisionInput) -> bool:
+    if member.reading is None or not has_filters(member.reading):
+        return False
+    return unfiltered_original(known.situation(known.primary.key), member.reading) is not None
+
+
+# A primary that has restarted.
+
+
+def lost_in_restart(known: DecisionInput) -> str:
+    """Return which transactions the primary has lost and a member still has; empty if none are known."""
+    primary, reading = known.primary, known.primary.reading
+    if reading is None or reading.group is not None:
+        return ""
+    rewound = parsed(reading.flavor, reading.rewind.gtid_set) if reading.rewind else None
+    lacking = (lost_of_record(primary.record, reading), rewound and without(rewound, executed(reading)))
+    behind = abandoned(known.situation(primary.key), reading)
+    for holder in known.cluster.responding:
+        assert holder.reading is not None
+        has = received(holder.reading, primary.key)
+        # A writable primary is ahead of its own reading, and uses the GTIDs that it has lost again.
+        is_cut_off = not is_receiving(holder.reading, primary.key)
+        is_comparable = primary.is_read_only or (is_cut_off and _is_read_before(holder.reading, reading))
+        evidence = (
+            behind.get(holder.key) if is_comparable else None,
+            *(_common(lost, has) for lost in lacking),
+            _common(rewound, has) if is_cut_off else None,
+        )
+        if lost := next(filter(None, evidence), None):
+            return f"{holder.key} has {lost}, which {primary.key} lacks"
+    return ""
+
+
+def unreachable_replicas(known: DecisionInput) -> list[Member]:
+    """Return the silent replicas that may have what the primary has lost.
+
+    It has lost recorded transactions, or later ones while no replica at all can be compared with it.
+    """
+    primary = known.primary
+    if primary.reading is None or primary.state is not State.LOST_DATA:
+        return []
+    replicas = known.cluster.with_role(Role.REPLICA, Role.LEFT)
+    silent = [replica for replica in replicas if replica.is_absent]
+    return silent if len(silent) == len(replicas) or lost_of_record(primary.record, primary.reading) else []
+
+
+def is_compared_with_all(known: DecisionInput) -> bool:
+    """Return whether each member was probed since the primary restarted, and none that is cut off from it is ahead."""
+    cluster, reading = known.cluster, known.primary.reading
+    assert reading is not None
+    probe_times = [replica.reading.last_checked_time for replica in cluster.snapshot.direct_replicas(reading.key)]
+    is_probed = all(time is not None and not reading.started_after(time) for time in probe_times)
+    if not is_probed or cluster.awaits_reading:
+        return False
+    behind = abandoned(known.situation(reading.key), reading)
+    ahead = (member.reading for member in cluster.responding if member.reading and member.key in behind)
+    return all(is_receiving(server, reading.key) for server in ahead)
+
+
+def _is_read_before(first: Instance, second: Instance) -> bool:
+    first_time, second_time = first.reading.last_seen_time, second.reading.last_seen_time
+    return first_time is not None and second_time is not None and first_time < second_time
+
+
+def _common(first: GtidSet | None, second: GtidSet | None) -> GtidSet | None:
+    return common(first, second) if first and second and type(first) is type(second) else None

@@ -1,0 +1,116 @@
+"""Chooses among the procedures that the rows of `decide` call for, and records why the others wait. Pure.
+
+A procedure starts if every gate is open and its dry run succeeds. The first one that can start wins. While a procedure
+is open, only fences run beside it, and an outage cancels it if it is less urgent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from services.recovery.core.cluster import remedies
+from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.cluster.evidence import is_current
+from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
+from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.durability import awaited_servers
+from services.shared.registry.policy import Mode
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """Why a procedure cannot start: a closed gate, a `plan` that is a refusal, or neither: an outdated reading."""
+
+    blocked: BlockedFinding | None = None
+    plan: Plan | None = None
+
+
+def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decision) -> None:
+    """Add to a decision the first call that can start, and a wait for each one that cannot."""
+    for call in calls:
+        decision.rows.add(call.row)
+        if isinstance(call, Wait):
+            decision.waits.append(call)
+        elif known.open is not None:
+            _beside(known.open, call, known, decision)
+        elif (obstacle := obstacle_of(call, known)) is not None:
+            _wait(call, obstacle.blocked, known, decision)
+        elif decision.procedure is None:
+            decision.procedure = call
+            if call.kind is not None and call.kind.counts_as_promotion:
+                break  # Every further dry run would lengthen the outage.
+
+
+def obstacle_of(action: Action, known: DecisionInput) -> Obstacle | None:
+    """Return what keeps a procedure from starting, apart from another one that is open."""
+    if (blocked := _blocker(action, known, despite="open_recovery")) is not None:
+        return Obstacle(blocked)
+    if action.is_reported and not is_current(action.finding, known):
+        return Obstacle()
+    if action.is_fence or (action.kind is not None and action.kind.reconciles):  # Nothing refuses these.
+        return None
+    plan = known.plan(action)
+    if plan.successor is not None and (action.row is not Row.ADOPT or plan.successor == action.target):
+        return None
+    return Obstacle(blocked_by(action.finding, remedies.of_refusal(known, action, plan)), plan)
+
+
+def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
+    """Return the first closed gate of a call, apart from the one with this name."""
+    gates = [gate for gate in gates_of(action) if gate.name != despite]
+    return first_blocker(action.finding, known.gate_context(action.finding), gates)
+
+
+def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
+    """Decide about a call while another procedure is open: a fence runs beside it, and an outage cancels it."""
+    is_own = running.failed == action.server and running.kind is action.kind
+    is_due = (
+        instance_of(known.cluster.snapshot, action.server).takes_writes
+        if action.is_fence
+        else not is_own and _is_more_urgent(action, running, known)
+    )
+    if is_due and obstacle_of(action, known) is None:
+        (decision.fences if action.is_fence else decision.cancels_repairs).append(action.server)
+    if action.is_reported:
+        blocked = _blocker(action, known)
+        is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
+        # A change may be why a failover is refused. For any other recovery that is refused, it may be the repair.
+        if is_next and action.kind and (action.kind.counts_as_promotion or obstacle_of(action, known) is None):
+            decision.cancels_changes.append(action.server)
+        if running.failed != action.server:
+            _wait(action, blocked, known, decision)
+
+
+def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
+    """Return whether writes depend on a call more than on the open procedure."""
+    primary = known.cluster.primary
+    if not (running.kind.attaches or running.kind.reconciles or running.kind is RecoveryKind.TOPOLOGY_CHANGE):
+        return False
+    if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
+        awaited = awaited_servers(known.situation(primary.key))
+        return action.server != running.failed and any(server.key == action.server for server in awaited)
+    if action.kind is None or action.kind.counts_as_promotion:
+        return action.kind is not None
+    is_repaired_by_hand = running.change is not None and running.failed == action.server
+    repairs = (RecoveryKind.RECONNECT, RecoveryKind.READ_ONLY_PRIMARY, RecoveryKind.RESTARTED_PRIMARY)
+    return primary is not None and action.server == primary.key and action.kind in repairs and not is_repaired_by_hand
+
+
+def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, decision: Decision) -> None:
+    """Add why a call is not followed, unless it needs no recovery, or its server already waits for something."""
+    finding = action.finding
+    is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
+    if blocked is None or is_waiting or not finding.calls_for_recovery:
+        return
+    on_leader, mode = blocked, known.policy_of(action.server).mode
+    if blocked.blocker is BlockerKind.NOT_LEADER:
+        on_leader = _blocker(action, known, despite="lease") or blocked
+    elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
+        plan = known.plan(action) if finding.actionable and action.kind is not None else None
+        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {remedies.advice(plan)}")
+    decision.waits.append(Wait(action.row, blocked, on_leader, action))
