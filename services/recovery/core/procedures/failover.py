@@ -348,10 +348,12 @@ def plan_adoption(situation: Situation) -> Plan | None:
     It is safe if that server has every transaction of the reachable members, and they all can replicate from it.
     """
     primary = situation.primary
+    # A source of the primary is its co-primary, unless it is claimed: a switchover configures that channel in advance.
+    co_primaries = set(primary.sources) - ({situation.target} if situation.automatic else set())
     writers = [
         server
         for server in situation.servers
-        if server.writable and server.key not in (primary.key, *primary.sources, *situation.excluded)
+        if server.writable and server.key not in (primary.key, *co_primaries, *situation.excluded)
         if server.key not in situation.cluster.replaced or server.key == situation.target
         if server.sources in ((), (primary.key,))
         and (situation.acts_as_primary(server) or has_own_transactions(server, primary))
