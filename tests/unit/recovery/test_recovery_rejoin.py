@@ -2,18 +2,39 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.durability import FOREVER
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.channel import (
+    ChannelSettings,
+    ReplicationChannel,
+    ReplicationFilters,
+    ThreadState,
+    Upstream,
+)
 from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
-from tests.support.recovery.topologies import NOW, READ, UNREADABLE, P, gtids, key, planned, primary, replica, uuid
+from tests.support.recovery.topologies import (
+    NOW,
+    READ,
+    UNREADABLE,
+    P,
+    cluster_of,
+    gtids,
+    key,
+    planned,
+    primary,
+    record_of,
+    replica,
+    uuid,
+)
 
 N = key("n")
 ONLY_HERE = f"{uuid(1)}:101-103"
@@ -73,6 +94,28 @@ def test_errant_transactions_need_a_rebuild(known: ExtraTransactions | None) -> 
     assert ONLY_HERE in refusal.refusal_reason
     assert "`primacy rebuild p:3306`" in refusal.refusal_reason
     assert ("never acknowledged" in refusal.refusal_reason) is (known is NEVER)
+
+
+WAITS = SemiSync(source_enabled=True, source_status=True, timeout=FOREVER, clients=0)
+IMPORT = ReplicationChannel(key("legacy"), "legacy", io_state=ThreadState.ON, sql_state=ThreadState.ON)
+
+
+@pytest.mark.parametrize(
+    ("semi_sync", "channel", "refusal"),
+    [
+        pytest.param(WAITS, IMPORT, None, id="the import waits for a replica"),
+        pytest.param(replace(WAITS, clients=1), IMPORT, PlanRefusal.SUCCESSOR_LAGGING, id="another one acknowledges"),
+        pytest.param(SemiSync(), IMPORT, PlanRefusal.SUCCESSOR_LAGGING, id="nothing waits"),
+        pytest.param(WAITS, replace(IMPORT, io_state=ThreadState.OFF), PlanRefusal.SUCCESSOR_LAGGING, id="no import"),
+    ],
+)
+def test_server_that_has_imported_more_waits_unless_the_import_waits_for_it(
+    semi_sync: SemiSync, channel: ReplicationChannel, refusal: PlanRefusal | None
+) -> None:
+    ahead = former(executed_gtid_set=f"{gtids(100)},{gtids(12, of=9)}", read_only=True)
+    cluster = cluster_of(record=replace(record_of(present(), fenced=ahead), upstreams=(Upstream(IMPORT),)))
+    importing = present(semi_sync=semi_sync, upstreams=(channel,))
+    assert planned(ahead, importing, kind=RecoveryKind.REJOIN, target=N, cluster=cluster).refusal is refusal
 
 
 def clone(*instances: Instance) -> Plan:

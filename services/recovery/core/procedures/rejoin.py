@@ -21,7 +21,9 @@ from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
+from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
+from services.shared.topology.server import Flavor
 
 
 def rejoin(run: Run) -> Procedure[None]:
@@ -107,9 +109,10 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
         reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
         return PlanRefusal.QUARANTINED, f"{reason}: {rebuild}"
     if extra and not situation.without_imports(extra):
-        reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
-        return PlanRefusal.SUCCESSOR_LAGGING, f"{reason}; if the import has ended: {rebuild}"
-    if extra:
+        if not _may_follow_ahead_of_import(primary):
+            reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
+            return PlanRefusal.SUCCESSOR_LAGGING, f"{reason}; if the import has ended: {rebuild}"
+    elif extra:
         is_harmless = known is not None and known.harmless and is_same_classification(known, extra)
         seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"
         return PlanRefusal.QUARANTINED, (
@@ -122,3 +125,13 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
     if reason := why_out_of_order(server, primary, situation.snapshot, situation.cluster.inherited):
         return PlanRefusal.VETO, reason
     return None
+
+
+def _may_follow_ahead_of_import(primary: Instance) -> bool:
+    """Return whether a server that has imported more must not wait for the primary, whose import waits for a replica.
+
+    A MySQL source skips the transactions that a replica already has. MariaDB refuses such a replica with error 1236.
+    """
+    is_importing = bool(primary.upstreams) and all(channel.replicating for channel in primary.upstreams)
+    waits = never_falls_back(primary.semi_sync) and primary.semi_sync.lacks_replicas
+    return is_importing and waits and primary.flavor is Flavor.MYSQL
