@@ -277,12 +277,21 @@ class StepExecutor:
         if type(command) not in _EXECUTORS:
             problem = "this version cannot run such a step"
             return StepResult(command.step.number, StepState.FAILED, error=problem, remaining=command.step.statements)
+        if isinstance(command, FenceCommand) and command.interrupts:
+            assert command.instance is not None
+            self._interrupt_step(command.instance.key)
         pool = self._pool_for(command)
         limit = TimeLimit(self._longest(command))
         try:
             return await _in_thread(pool, self._execute, command, guard, limit)
         finally:
             limit.end()
+
+    def _interrupt_step(self, key: InstanceKey) -> None:
+        """Take the session from the step that runs on a server. It may be waiting for another server, for seconds."""
+        if (slot := self._slots.pop(key, None)) is not None:
+            slot.is_interrupted = True
+            self._close(key, slot)
 
     def _pool_for(self, command: Command) -> Threads:
         assert command.instance is not None

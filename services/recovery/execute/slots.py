@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 
-from services.recovery.core.model.errors import LeaseLost
+from services.recovery.core.model.errors import GivenUp, LeaseLost
 from services.recovery.execute.adapter import Threads
 from services.recovery.execute.session import Session
 from services.shared.mysql.errors import MysqlError, ServerTimeout
@@ -30,9 +30,13 @@ class SessionSlot(ExclusiveResource):
         """Whether its primary has so many replicas that they have their own threads."""
         self.silence: ServerTimeout | None = None
         """Result of the attempt to open it in advance if the server hangs: the fence need not wait for that again."""
+        self.is_interrupted = False
+        """Whether it was released for a fence: its step fails, and the recovery continues."""
 
     def get(self, token: int, make: Callable[[], Session]) -> Session:
         """Return an open session under a token, if necessary a new one; the caller must hold the lock."""
+        if self.is_interrupted:
+            raise GivenUp("the server takes writes, and is fenced")
         if self.released:
             raise LeaseLost("the recovery was stopped")
         session = self.session

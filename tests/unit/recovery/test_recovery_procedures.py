@@ -25,6 +25,7 @@ from services.recovery.messages.convert import recovery_from_proto, recovery_to_
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
@@ -266,6 +267,17 @@ def test_transactions_that_only_the_replica_of_a_dead_replica_has_are_kept() -> 
 def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
     former = replica("f", 10, read_only=False, channels=())
     assert planned(primary(), former, cluster=cluster_of(record=record_of(primary(), deposed=former))).successor is None
+
+
+@pytest.mark.parametrize("role", REPLACED, ids=lambda role: role.value)
+def test_failover_fences_a_replaced_member_that_is_writable_and_goes_on(role: Role) -> None:
+    former = replica("f", 10, read_only=False, super_read_only=False, channels=())
+    cluster = cluster_of(record=record_of(primary(), replica("a"), **{role.value: former}))
+    plan = planned(primary(), replica("a"), former, cluster=cluster)
+
+    assert plan.successor == key("a")
+    (fence,) = (step for step in plan.steps if step.instance == former.key)
+    assert (fence.kind, fence.undo) == (StepKind.FENCE, ()), "no rollback may make it writable again"
 
 
 def test_replica_whose_promotion_was_refused_feeds_and_follows_the_next_candidate() -> None:

@@ -15,7 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step
+from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -52,8 +52,11 @@ class LateFences:
             return None
         self._start_times[server.key] = run.now
         if former is None:
-            return FenceCommand(fence_step(server), instance=server, urgent=recovery.successor is None)
-        return FenceCommand(replace(fence_step(server), undo=()), instance=server, background=True)
+            is_busy = any(step.instance == server.key and step.state is StepState.RUNNING for step in recovery.steps)
+            return FenceCommand(
+                fence_step(server), instance=server, urgent=recovery.successor is None, interrupts=is_busy
+            )
+        return FenceCommand(final_fence_step(server), instance=server, background=True)
 
     def _must_fence(self, server: Instance, fences: Sequence[Step]) -> bool:
         recovery, is_promoted = self._run.recovery, self._run.is_done(StepKind.PROMOTE)

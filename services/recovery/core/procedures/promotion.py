@@ -19,6 +19,7 @@ from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
 from services.recovery.core.steps.detach import detach_step
+from services.recovery.core.steps.fence import final_fence_step
 from services.recovery.core.steps.operations import (
     EnableEvent,
     Operations,
@@ -37,6 +38,7 @@ from services.recovery.core.steps.verify import VerifyCommand, verify_step
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import REPLACED
 from services.shared.topology.value import altered
 
 _ATTEMPTS: Final = 10
@@ -45,16 +47,20 @@ connects to a host that has vanished (`slave_net_timeout`)."""
 
 
 def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedure[None]:
-    """Make replicas read-only that merely lack the setting. A server that acts as a primary is left to the guard."""
-    situation = run.situation()
-    writers = (run.server(writer.instance) for writer in possible_writers(situation, besides) if writer.waiver is None)
-    yield Together(
-        [
-            step_on(server, StepKind.MAKE_READ_ONLY, [_refuse_writes(server)])
-            for server in writers
-            if server.key != situation.failed and server.takes_writes and not situation.acts_as_primary(server)
-        ]
-    )
+    """Fence the members whose role forbids writes, and make replicas read-only that merely lack the setting.
+
+    Any other server that acts as a primary is left to the guard, because an operator may have promoted it.
+    """
+    situation, steps = run.situation(), []
+    for writer in possible_writers(situation, besides):
+        server = run.server(writer.instance)
+        if writer.waiver is not None or server.key == situation.failed or not server.takes_writes:
+            continue
+        if situation.cluster.role_of(server.key) in REPLACED and server.key != situation.target:
+            steps.append(final_fence_step(server))
+        elif not situation.acts_as_primary(server):
+            steps.append(step_on(server, StepKind.MAKE_READ_ONLY, [_refuse_writes(server)]))
+    yield Together(steps)
 
 
 def _refuse_writes(replica: Instance) -> SetReadOnly:

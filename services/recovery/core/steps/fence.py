@@ -35,6 +35,7 @@ class FenceCommand(Command):
         by_agent: Its agent is asked if SQL is not enough.
         kills: The agent may kill its process for that.
         hooks: The fencing hooks to call, in order, if it is still not fenced.
+        interrupts: Another step is running on its server, and is ended instead of waited for.
     """
 
     kind = StepKind.FENCE
@@ -45,11 +46,14 @@ class FenceCommand(Command):
     by_agent: bool = False
     kills: bool = False
     hooks: tuple[HookCall, ...] = ()
+    interrupts: bool = False
 
     def begin(self, context: Context) -> Command:
+        command = replace(self, was_primary=context.was_primary(self.step.instance))
+        if self.step.instance != self.recovery.failed:  # The agent and the hooks act on the failed server.
+            return command
         return replace(
-            self,
-            was_primary=context.was_primary(self.step.instance),
+            command,
             urgent=self.recovery.successor is None,
             by_agent=context.has_agent,
             hooks=context.hook_calls(HookPoint.FENCE),
@@ -99,6 +103,11 @@ def fence_step(failed: Instance) -> Step:
     if failed.stalled:  # The rest is sent only if its disk works again, and must then be undone too.
         operations = tuple(dict.fromkeys((*_lock_out_stalled(failed), *operations)))
     return step_on(failed, StepKind.FENCE, operations, reversible=failed.read_only is False)
+
+
+def final_fence_step(server: Instance) -> Step:
+    """Return the fence of a server that must stay read-only, also if the recovery is rolled back."""
+    return replace(fence_step(server), undo=())
 
 
 def fence_operations(instance: Instance) -> Operations:
