@@ -36,6 +36,9 @@ from tests.support.sites import Layout, OptionFile, SemiSync
 READ_ONLY = Layout("starts read-only", THREE, Flavor.MYSQL, SemiSync.OFF, OptionFile.ALL_READ_ONLY)
 WRITABLE = replace(READ_ONLY, name="starts writable", option_file=OptionFile.ALL_WRITABLE)
 SEMI_SYNC = replace(READ_ONLY, semi_sync=SemiSync.NO_TIMEOUT)
+CROSS_SITE = replace(
+    READ_ONLY, topology="p@dc1 -> r1@dc1 r2@dc2", flavor=Flavor.MARIADB, fleet_policy=f"{STRICT}-cross-site"
+)
 _AT_ONCE = 25
 
 
@@ -365,6 +368,31 @@ async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> N
         fleet.attach(replica, p)
         await wait(fleet, 10)
     assert (replica.channel.replicates, replica.channel.info.source) == (True, cluster.endpoint)
+
+
+async def _switch_over_and_restore_channel(fleet: Fleet, *, is_served: bool) -> None:
+    """Switch over to `r1`, give `r2` its channel from `p` again as a power cut can, and expect it below `r1`."""
+    p, r1, r2 = fleet.clusters[0].members
+    await run(fleet, f"switchover {p.key} --to {r1.key}")
+    await wait(fleet, 2)
+    await remove_channel(r2)
+    if not is_served:
+        await wait(fleet, 1)
+        p.data.purge()
+    fleet.attach(r2, p)
+    await wait(fleet, 6)
+
+    assert (r2.channel.replicates, r2.channel.info.source) == (True, r1.key)
+
+
+@case(READ_ONLY, Row.UNSERVED, node_count=1)
+async def former_primary_cannot_serve_a_restored_channel(fleet: Fleet) -> None:
+    await _switch_over_and_restore_channel(fleet, is_served=False)
+
+
+@case(CROSS_SITE, Row.AWAITED, node_count=1)
+async def commits_wait_for_a_replica_of_the_former_primary(fleet: Fleet) -> None:
+    await _switch_over_and_restore_channel(fleet, is_served=True)
 
 
 @case(WRITABLE, Row.STARTED_WRITABLE)

@@ -12,6 +12,7 @@ from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.durability import awaited_servers
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.mysql.extra_transactions import Same, Unknown
@@ -118,6 +119,26 @@ def is_attached(member: Member, known: DecisionInput) -> bool:
 def has_replaced_source(member: Member, known: DecisionInput) -> bool:
     """Its source is `deposed`, `fenced`, `diverged` or `copying`."""
     return _role_of_source(member, known) in REPLACED
+
+
+def has_former_primary_as_source(member: Member, known: DecisionInput) -> bool:
+    """Its source was the primary, as after a power cut that has undone a re-point; it is in no standby."""
+    if known.primary.key in member.sources or known.cluster.standby_of(member.key):
+        return False
+    return any(source.key in member.sources and was_primary(source, known) for source in known.cluster.others)
+
+
+def is_unserved(member: Member, _: DecisionInput) -> bool:
+    """Its source has refused it, because it does not know its position, or has purged what it needs."""
+    assert member.reading is not None
+    return any(channel.io_errno in BINLOG_UNAVAILABLE for channel in member.reading.channels)
+
+
+def is_awaited(member: Member, known: DecisionInput) -> bool:
+    """Strict commits wait for a replica, and it would acknowledge them if its source were not a former primary."""
+    if not has_former_primary_as_source(member, known):
+        return False
+    return any(server.key == member.key for server in awaited_servers(known.situation(known.primary.key)))
 
 
 def _role_of_source(member: Member, known: DecisionInput) -> Role | None:
