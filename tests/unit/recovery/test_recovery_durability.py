@@ -297,6 +297,12 @@ def test_wait_count_is_restored_unless_an_operator_lowered_it(
     assert state.wait_count == (2 if is_restored else 1)
 
 
+def test_state_is_not_renewed_while_a_restarted_primary_may_still_be_fenced() -> None:
+    restarted = primary(reading=READ, semi_sync=WAITS, uptime=MINUTE / 2, process=primary().process + 60)
+    situation = situation_in(in_force("a", durability=None), snapshot(restarted, live("a")))
+    assert state_to_remember(situation, NOW, 7) is None
+
+
 @pytest.mark.parametrize(("clients", "expected"), [(0, ["a"]), (1, [])])
 def test_only_servers_that_would_release_commits_are_awaited(clients: int, expected: list[str]) -> None:
     server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))

@@ -227,6 +227,8 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
         situation: Without an open recovery, and with a primary that was read before its replicas.
     """
     primary, cluster, durability = situation.primary, situation.cluster, enforced(situation)
+    if cluster.primary is not None and cluster.primary.has_restarted:
+        return None  # It may still be fenced, and the wait that a fence ends must not count as an operator's choice.
     state, waits = DurabilityState(), primary.semi_sync
     state.CopyFrom(cluster.remembered)
     replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
