@@ -81,7 +81,10 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
                 _repoint_from_promotion_position(work, stop, change.keeping(state), start)
             case (StopReplica(), ChangeSource() as change, StartReplica() as start) if keeps_applier:
-                interpret(work, (change.of_receiver(), start), state)
+                sent = change.of_receiver(), start
+                interpret(work, sent, state)
+                settings = (operation for operation in work.command.step.operations if operation not in planned)
+                return replace(await_connected(work, successor, before), operations=(*settings, *sent))
             case (StopReplica(), ChangeSource(), StartReplica()):
                 _apply_relay_log(work, state)
                 interpret(work, planned, state)

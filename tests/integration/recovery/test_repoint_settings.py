@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.operations import StopReplica
 from services.recovery.core.steps.repoint import RepointCommand, repoint_step
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
@@ -117,6 +119,7 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
             result = await executor.execute(command, FakeLease(7).guard())
             assert result.done, result
             assert (await shown(replica), await replica.query(appliers)) == before
+            assert not command.ended(result, utc_now()).operations_of(StopReplica)
     finally:
         executor.stop()
 
