@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from services.discovery.core.membership import mariadb_server_uuid
 from services.discovery.core.replica_reports import Row, Rows, reported_replicas
+from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
@@ -469,12 +470,10 @@ def _before_oldest_log(events: Rows, state: MariadbGtidState) -> str:
     first transaction shows the gap. Without `gtid_strict_mode`, a replica that needs something from there gets no
     error: it continues after the gap, as tried on MariaDB 10.11.
     """
-    position: dict[str, str] = {}
+    listed = _MARIADB_GTID.findall(listed_earlier_gtids(events) or "")  # The last entry of a domain is its newest.
+    position = {domain: f"{domain}-{writer}-{number}" for domain, writer, number in listed}
     for event in events:
-        gtids = _MARIADB_GTID.findall(str(event["Info"] or ""))
-        if event["Event_type"] == "Gtid_list":  # The last entry of a domain is its newest.
-            position |= {domain: f"{domain}-{writer}-{number}" for domain, writer, number in gtids}
-        elif event["Event_type"] == "Gtid" and gtids:
+        if event["Event_type"] == "Gtid" and (gtids := _MARIADB_GTID.findall(str(event["Info"] or ""))):
             domain, writer, number = gtids[-1]  # The XID of an XA transaction comes first.
             if int(number) > 1:
                 position.setdefault(domain, f"{domain}-{writer}-{int(number) - 1}")

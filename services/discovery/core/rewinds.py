@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from services.discovery.core.replica_reports import Rows
+from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import applied_position
 from services.shared.mysql.gtid import GtidFormatError, difference
@@ -67,10 +68,8 @@ def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
     """Return the transactions that a server had before the file of `select_log_head`; None = unknown."""
     state = instance.mariadb_gtid_state
     unlogged = instance.purged_gtid_set if state is None else applied_position(instance)
-    for event in log_head:
-        if event["Event_type"] in ("Previous_gtids", "Gtid_list"):
-            return ",".join(filter(None, (str(event["Info"] or "").strip("[]"), unlogged)))
-    return None
+    logged = listed_earlier_gtids(log_head)
+    return None if logged is None else ",".join(filter(None, (logged, unlogged)))
 
 
 def may_have_rewound(old: Instance, new: Instance) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 from services.recovery.export.errors import Incomplete, as_export_failure
 from services.recovery.export.events import WITHOUT_CHANGES, Event, gtid_of, parse, uncompressed
 from services.recovery.export.statements import Query
-from services.shared.mysql.binlog import GTIDS, Kind
+from services.shared.mysql.binlog import GTIDS, Kind, listed_earlier_gtids
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
@@ -79,7 +79,7 @@ class MariadbErrant:
         return number in self.ranges.get((domain, writer), ())
 
     def begins_after(self, previous: str) -> bool:
-        newest = newest_by_server(previous.strip("[]"))
+        newest = newest_by_server(previous)
         return all(newest.get(origin, 0) < span[0] for origin, span in self.ranges.items())
 
     def required(self) -> int:
@@ -158,9 +158,9 @@ def read_log(server: MysqlConnection, errant: Errant) -> Iterator[tuple[str, Eve
 
 def _first_file(server: MysqlConnection, errant: Errant) -> str:
     for file in reversed(server.query("SHOW BINARY LOGS")):
-        for event in server.query(f"SHOW BINLOG EVENTS IN {literal(file['Log_name'])} LIMIT 3"):
-            if event["Event_type"] in ("Previous_gtids", "Gtid_list") and errant.begins_after(event["Info"]):
-                return str(file["Log_name"])
+        earlier = listed_earlier_gtids(server.query(f"SHOW BINLOG EVENTS IN {literal(file['Log_name'])} LIMIT 3"))
+        if earlier is not None and errant.begins_after(earlier):
+            return str(file["Log_name"])
     raise _not_logged(errant)
 
 

@@ -6,7 +6,8 @@ import enum
 import io
 import struct
 import uuid
-from typing import IO, Final, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import IO, Any, Final, NamedTuple
 
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
@@ -104,6 +105,12 @@ def earlier_gtids(kind: int, body: bytes) -> GtidSet:
         spans = [struct.unpack("<QQ", fields.read(16)) for _ in range(int.from_bytes(fields.read(8), "little"))]
         members[source, tag] = tuple((first, end - 1) for first, end in spans)
     return MysqlGtidSet(members)
+
+
+def listed_earlier_gtids(events: Iterable[Mapping[str, Any]]) -> str | None:
+    """Return the same as text, from the first rows of `SHOW BINLOG EVENTS`; None: they do not include that event."""
+    heads = (event for event in events if event["Event_type"] in ("Previous_gtids", "Gtid_list"))
+    return next((str(head["Info"] or "").strip("[]") for head in heads), None)
 
 
 def _varint(body: IO[bytes]) -> int:
