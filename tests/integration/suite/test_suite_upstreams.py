@@ -142,6 +142,7 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
             refusal = await operator.run(command, code=1)
             assert file.name in refusal
             assert "RESET" not in refusal
+            assert "STOP" not in refusal
             assert await _is_importing(fleet["p"])
 
         (user,) = await source.query(f"SELECT Host AS host FROM mysql.user WHERE User = '{account.user}'")

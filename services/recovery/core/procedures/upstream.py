@@ -105,7 +105,7 @@ def _login(upstream: Upstream, channel: ReplicationChannel | None) -> ChannelCon
 
 
 def password_renewal(server: Instance, channel: ReplicationChannel, upstreams: Sequence[Upstream]) -> Operations:
-    """Return the operations that stop an accepted upstream and give it the password of this node.
+    """Return the check of this node's password, and then the operations that stop an upstream and set it.
 
     There are none for a channel with another source or account than the accepted one, and none while it has an error
     that is not about its account: the password could not be tried.

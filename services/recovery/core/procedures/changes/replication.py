@@ -52,10 +52,13 @@ def plan_restart(context: ChangeContext) -> ChangePlan:
     """Plan to restart both threads of a replica, so that they adopt changed settings, or an upstream's password."""
     replica = context.instance
     channel = _attached(context, replica)
-    stop = password_renewal(replica, channel, context.cluster.upstreams) or stop_step(replica, channel).operations
+    checks, stop = [], stop_step(replica, channel).operations
+    if renewal := password_renewal(replica, channel, context.cluster.upstreams):
+        # In a step of its own, a failed check leaves no statements that would end the import if they were sent by hand.
+        checks, stop = [change_step(replica, "check the password", renewal[0], reversible=False)], renewal[1:]
     operations = stop + start_step(replica, channel, context.request.timeout).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
-    return context.plan((*_semi_sync_at_start(context, replica), restart))
+    return context.plan((*checks, *_semi_sync_at_start(context, replica), restart))
 
 
 def plan_stop(context: ChangeContext) -> ChangePlan:
