@@ -116,8 +116,8 @@ class Consensus(Protocol):
     ) -> ClusterRecord:
         """Write the primary of a cluster into the directory; return the stored entry.
 
-        If it is another server, the old primary and other claimed members become `DEPOSED`, replicas become `LEFT`, and
-        every back-off ends. The notes are applied after that.
+        If it is another server, the old primary, claimed members and rivals become `DEPOSED`, replicas become `LEFT`,
+        and every back-off ends. The notes are applied after that.
 
         Args:
             primary: Cluster, alias, endpoint and server UUID. Without a recovery it replaces only the entry with the

@@ -52,6 +52,7 @@ async def restore(sites: Sites, checker: Checker) -> bool:
     broken = [replica for replica in replicas if not await _is_intact(replica, primary)]
     semi_sync = f"rpl_semi_sync_{'master' if primary.mariadb else 'source'}_enabled"
     changed = set(broken)
+    await sites.command(f"adopt {primary} --accept-loss")  # Beside a rival, a restarted primary is fenced again.
     if await primary.variable("read_only") not in ("0", "OFF"):
         checker.outcome.note(f"operator: makes {primary} writable")
         await primary.promote()

@@ -118,7 +118,7 @@ _OF_A_READER: Final = (
         "required-fence-waived-for-silent-primary",
         f"{_CORE}.safety.single_writer:_waiver",
         "if policy.fence_required:",
-        "if policy.fence_required and responds:",
+        "if policy.fence_required and contact is _Contact.RESPONDS:",
         seed=5,
     ),
     Mutant(
@@ -161,9 +161,9 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "lifted-fence-not-renewed",
-        f"{_CORE}.cluster.decide:_fences",
-        "if server.role in REPLACED:",
-        "if server.role in (Role.DEPOSED, Role.FENCED):",
+        f"{_CORE}.cluster.conditions:takes_writes",
+        "member.takes_writes",
+        "member.takes_writes and (member.is_read_only or member.role not in (Role.DIVERGED, Role.COPYING))",
         seed=112,
     ),
     Mutant(
@@ -217,9 +217,9 @@ _OF_A_READER: Final = (
 _FORMER: Final = (
     Mutant(
         "restarted-primary-not-fenced",
-        f"{_DECIDE}:_claims",
-        "restarted is not None and restarted.takes_writes",
-        "False",
+        f"{_CORE}.cluster.effects:fence",
+        "yield ",
+        "if row is not Row.BESIDE_RIVAL:\n        yield ",
         Family.PROMOTION_BY_HAND,
         _starts_writable,
         seed=16,
@@ -242,18 +242,18 @@ _FORMER: Final = (
     ),
     Mutant(
         "promoted-former-primary-fenced",
-        f"{_DECIDE}:_fences",
-        "server.is_read_only and members.was_primary(server)",
-        "members.was_primary(server)",
+        f"{_DECIDE}:_calls",
+        "WRITERS",
+        "(Rule(Row.FENCE_BYPASSED, OTHERS, RESPONDS, [it.takes_writes, it.was_primary], do.fence), *WRITERS)",
         Family.PROMOTION_BY_HAND,
         lambda scenario: _has(scenario, Action.SWITCHOVER),
         seed=1,
     ),
     Mutant(
         "failed-fence-not-repeated",
-        f"{_DECIDE}:_fences",
-        "if not server.takes_writes:",
-        "if not server.takes_writes or (server.role is Role.DEPOSED and not server.has_restarted):",
+        f"{_CORE}.cluster.conditions:takes_writes",
+        "member.takes_writes",
+        "member.takes_writes and (member.role is not Role.DEPOSED or member.has_restarted)",
         Family.RETURN_OF_PRIMARY,
         lambda scenario: _has(scenario, Action.VANISH, Action.CUT_SITE, Action.HANG) and scenario.agents is Agents.NONE,
         seed=6,
@@ -261,8 +261,8 @@ _FORMER: Final = (
     Mutant(
         "restored-roles-published",
         f"{_DECIDE}:_new_primary",
-        "state.cluster.policy.mode is not Mode.ACT\n        and server.role not in REPLACED\n        and ",
-        "",
+        "PUBLICATIONS",
+        "(Rule(Row.WATCHED, OTHERS, RESPONDS, [it.primary_is_abandoned], None), *PUBLICATIONS)",
         Family.POWER_CUT,
         lambda scenario: (
             _is_mariadb(scenario)

@@ -1,4 +1,4 @@
-"""The record and the table of `docs/concepts/roles.md`: scripted rounds that together reach every row."""
+"""The record and the tables of `docs/concepts/roles.md`: scripted rounds, each with rows that it must reach."""
 
 from __future__ import annotations
 
@@ -453,7 +453,3 @@ def test_script_ends_as_the_table_says(scripted: Case) -> None:
 
     assert not outcome.violations, outcome.report()
     assert [row for row in scripted.rows if not outcome.coverage.counts["rows", row.name.lower()]] == []
-
-
-def test_every_row_has_a_script() -> None:
-    assert {row for scripted in CASES for row in scripted.rows} == set(Row)

@@ -104,17 +104,19 @@ async def resume(
 @command(timeout="60s")
 async def adopt(
     session: CommandSession,
-    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member without a running source.")],
+    instance: Annotated[
+        str, typer.Argument(metavar="HOST:PORT", help="The primary, or a member without a running source.")
+    ],
     accept_loss: AcceptLossOption = False,
     reason: ReasonOption = "",
     plan: PlanOption = False,
     expect_epoch: ExpectEpochOption = None,
 ) -> None:
-    """Declare a server that was promoted by hand the primary of its cluster.
+    """Choose the primary of a cluster: a server that was promoted by hand, or the present one.
 
-    The present primary is made read-only first. The other members then rejoin below the new primary, except those with
-    transactions that it lacks. Hooks are not called. Exit code 1 if there are such transactions, unless you accept
-    their loss.
+    The other writers are made read-only first. All members then rejoin below the chosen server, except those with
+    transactions that it lacks. Exit code 1 if there are or may be such transactions, unless you accept their loss. If
+    the primary changes, the hooks that follow a failover are called.
     """
     request = pb.AdoptPrimaryRequest(
         instance=parse_endpoint(instance), accept_loss=accept_loss, owner=requester(), reason=reason, validate_only=plan

@@ -99,7 +99,7 @@ class Declarations:
     async def adopt(
         self, endpoint: InstanceKey, owner: str, epoch: int | None, *, accept_loss: bool, dry_run: bool
     ) -> Outcome:
-        """Make the other writers read-only, and publish a server. The controller then completes their fences.
+        """Make the other writers read-only, and publish or keep a server. The controller then completes their fences.
 
         Raises:
             LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: It was not published.
@@ -118,8 +118,10 @@ class Declarations:
             if declaration.primary is not None:
                 self._require_fence(record, servers)
             _require_acceptance(record, declaration, accepted=accept_loss or dry_run, stopped=stopped)
-            rivals = [other.key for other in servers if other.leads and other.key not in (server.key, *stopped)]
-            if dry_run or declaration.primary is None or not rivals:
+            deposed = {note.server_uuid for note in declaration.update.notes if note.role is Role.DEPOSED}
+            writers = (other.key for other in servers if other.writable and other.server_uuid in deposed)
+            rivals = [key for key in writers if key not in stopped]
+            if dry_run or not rivals:
                 return await self._apply(record, declaration, owner, dry_run=dry_run)
             for rival in rivals:
                 change = await self._app.requests.change(ChangeRequest(ChangeKind.SET_READ_ONLY, rival, owner=owner))

@@ -28,6 +28,7 @@ from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate, renewed
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
 
 T = TypeVar("T")
@@ -48,7 +49,7 @@ class NodeState:
     Attributes:
         registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
-        changed_times: When each server was last changed by a recovery, or its cluster got another primary.
+        changed_times: When each server was last changed by a recovery, was claimed, or got another primary.
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
@@ -279,9 +280,14 @@ class NodeState:
     def _note_new_record(self, before: ClusterRecord, record: ClusterRecord) -> None:
         if before.pause != record.pause:
             self._gate_times[record.cluster_id] = utc_now()
-        if before.epoch != record.epoch:
-            servers = (self.snapshot.known_as(member.endpoint) for member in record.members)
-            self.changed_times.update(dict.fromkeys(servers, utc_now()))
+        # Only a later reading of the primary shows whether it takes writes beside a member that has just been claimed.
+        claimed = {member.server_uuid for member in before.members if member.role is Role.CLAIMED}
+        changed = (
+            self.snapshot.known_as(member.endpoint)
+            for member in record.members
+            if before.epoch != record.epoch or (member.role is Role.CLAIMED and member.server_uuid not in claimed)
+        )
+        self.changed_times.update(dict.fromkeys(changed, utc_now()))
 
     def gate_time(self, cluster_id: str) -> datetime | None:
         """Return when a downtime, the pause, a policy or a setting of a cluster last changed; None = not seen."""

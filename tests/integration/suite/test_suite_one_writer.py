@@ -150,5 +150,7 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
         await eventually(is_promoted, within=20)
         await p.restart()  # Writable, as it was deployed.
         fenced = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
-        assert (fenced.state, fenced.successor) == (recovery_pb2.Recovery.STATE_SUCCEEDED, r1.endpoint), fenced
+        assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
         assert await writable(tuple(fleet)) == [r1]
+        adopted = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        assert (adopted.state, adopted.successor) == (recovery_pb2.Recovery.STATE_SUCCEEDED, r1.endpoint), adopted

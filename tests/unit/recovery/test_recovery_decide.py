@@ -1,4 +1,4 @@
-"""The table of `decide`, row by row: a record and readings, and what follows from them."""
+"""The tables of `decide`, row by row: a record and readings, and what follows from them."""
 
 from __future__ import annotations
 
@@ -9,30 +9,35 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster import decide
 from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, ReplacedPrimary
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
-from services.shared.registry.policy import Mode, Policy
+from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.role import Role
-from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState
+from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState, MariadbGtidState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node
 from tests.support.recovery.topologies import (
+    ACKER,
     CLUSTER,
     NOW,
     PROCESS,
     READ,
+    SEMI_SYNC,
     UNREADABLE,
     P,
     gtids,
     key,
+    mariadb_primary,
+    mariadb_replica,
     primary,
     record_of,
     replica,
@@ -62,12 +67,25 @@ def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mod
     return node
 
 
-def decided(*servers: Instance, role: Role = Role.REPLICA, findings: tuple[Finding, ...] = (), **more: Any) -> Decision:
+def decided(
+    *servers: Instance,
+    role: Role = Role.REPLICA,
+    findings: tuple[Finding, ...] = (),
+    is_drifting: bool = False,
+    **more: Any,
+) -> Decision:
     """Return the decision about a cluster whose record has `p` as the primary, and this role for `a`."""
     record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{role.value: A})
     node = node_with(*servers, **{"record": record, **more})
     node.node_state.change_findings(findings, (), first=True)
-    return node.app.decisions.decision_for(CLUSTER)
+    return node.app.decisions.decision_for(CLUSTER, is_drifting=is_drifting)
+
+
+def recorded(role: Role = Role.REPLICA, **facts_by_host: dict[str, Any]) -> ClusterRecord:
+    """Return the record of `p` and `a`, with further facts of these members."""
+    record = record_of(UP, **{role.value: A})
+    members = (replace(member, **facts_by_host.get(member.endpoint.host, {})) for member in record.members)
+    return replace(record, members=tuple(members))
 
 
 def started(decision: Decision) -> tuple[Row, RecoveryKind | None, str] | None:
@@ -221,12 +239,31 @@ def test_rival_stops_a_failover() -> None:
     assert decided(UP, BRANCHED, B).waits[0].blocked.unblocks.startswith("`primacy rebuild a:3306`")
 
 
-def test_primary_that_a_recovery_has_left_read_only_is_reopened() -> None:
-    record = record_of(UP, A)
-    owed = (replace(member, owes_writes=member.role is Role.PRIMARY) for member in record.members)
-    record = replace(record, members=tuple(owed))
-    assert started(decided(READ_ONLY, A, record=record)) == (Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY, "p")
-    assert [member.owes_writes for member in decided(UP, A, record=record).notes] == [False]
+def test_reading_of_the_primary_from_before_a_claim_makes_no_rival() -> None:
+    node = node_with(UP, BY_HAND, record=recorded())
+    node.publish(replace(recorded(Role.CLAIMED), version=2))
+    assert not node.app.decisions.decision_for(CLUSTER).notes
+    node.probe()
+    assert roles(node.app.decisions.decision_for(CLUSTER)) == {"a": Role.RIVAL}
+
+
+@pytest.mark.parametrize(
+    ("running", "rows"),
+    [
+        (Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, successor=P), [Row.RIVAL]),
+        (Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, successor=A.key), []),
+    ],
+    ids=["beside a rebuild", "its own promotion"],
+)
+def test_second_writer_is_reported_unless_the_open_procedure_has_made_it(running: Recovery, rows: list[Row]) -> None:
+    for role in (Role.REPLICA, Role.CLAIMED):
+        node = node_with(UP, BY_HAND, record=recorded(role))
+        node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
+        assert [wait.row for wait in node.app.decisions.decision_for(CLUSTER).waits] == rows
+
+
+def test_primary_that_takes_writes_is_owed_none() -> None:
+    assert [member.owes_writes for member in decided(UP, A, record=OWED).notes] == [False]
 
 
 def test_no_replica_is_promoted_beside_a_silent_claim() -> None:
@@ -302,12 +339,16 @@ def in_group(server: Instance, role: GroupMemberRole) -> Instance:
 
 
 FOLLOWER = replica("b", source=A.key, **ON)
-PUBLICATIONS = {
+PUBLICATIONS: dict[str, tuple[tuple[Instance, ...], dict[str, Any], str | None]] = {
     "new cluster": ((UP, A), {"record": None}, "p"),
     "lone server": ((UP,), {"record": None}, None),
     "its replica does not replicate": ((UP, replica("a")), {"record": None}, None),
     "two writers": ((UP, BY_HAND, B), {"record": None}, None),
     "the old primary follows": ((replace(READ_ONLY, channels=FOLLOWER.channels), BY_HAND), {"role": Role.CLAIMED}, "a"),
+    "the same, read for the first time": ((replace(READ_ONLY, channels=FOLLOWER.channels), BY_HAND), {}, "a"),
+    "the same, after a power cut": (
+        (replace(READ_ONLY, channels=FOLLOWER.channels, **RESTARTED), replace(BY_HAND, **RESTARTED)), {}, None,
+    ),
     "the same, without GTIDs": (
         (replace(READ_ONLY, channels=FOLLOWER.channels, **NO_GTIDS), replace(BY_HAND, **NO_GTIDS)),
         {"role": Role.CLAIMED}, None,
@@ -325,6 +366,89 @@ PUBLICATIONS = {
 def test_publication(servers: tuple[Instance, ...], more: dict[str, Any], expected: str | None) -> None:
     writer = decided(*servers, **more).publish
     assert (writer and writer.key.host) == expected
+
+
+OWED = recorded(p={"owes_writes": True})
+DEMOTED = replace(READ_ONLY, channels=replica("p", source=A.key, io_state=ThreadState.OFF).channels)
+REORDERED = mariadb_primary(reading=READ, mariadb_gtid_state=MariadbGtidState("", "0-1-101,0-7-102"))
+PREDECESSOR = mariadb_replica("a", server_id=7, executed_gtid_set="0-7-102", **ON)
+DEAD_REPLICA = Finding(CLUSTER, "shop", A.key, "DEAD_INTERMEDIATE", "DeadIntermediateMaster", actionable=True)
+SWITCHED = replace(record_of(UP, A, B), former=(ReplacedPrimary(A.key, A.server_uuid, 1),))
+WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
+COPIES = {"rebuild_automatically": True}
+BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
+    "member of a group is writable": (
+        (in_group(UP, GroupMemberRole.PRIMARY), in_group(BY_HAND, GroupMemberRole.PRIMARY)), {"role": Role.DEPOSED},
+        Row.WRITER_BY_DESIGN, {"a": Role.REPLICA},
+    ),
+    "another tool has attached it": (
+        (UP, A), {"role": Role.DEPOSED, "mode": Mode.OBSERVE}, Row.ATTACHED_BY_OTHERS, {"a": Role.REPLICA},
+    ),
+    "it would skip transactions": (
+        (REORDERED, replace(PREDECESSOR, channels=())), {"record": recorded(Role.FENCED, a={"position": "0-7-100"})},
+        Row.OUT_OF_ORDER, {"a": Role.DIVERGED},
+    ),
+    "the same, but it replicates already": (
+        (REORDERED, PREDECESSOR), {"record": recorded(Role.LEFT, a={"position": "0-7-100"})},
+        Row.FOLLOWS, {"a": Role.REPLICA},
+    ),
+    "its applier fails after a rejoin": (
+        (UP, replica("a", sql_state=ThreadState.OFF, sql_errno=1062)),
+        {"record": recorded(Role.LEFT, a={"failures": 1})}, Row.CANNOT_APPLY, {"a": Role.DIVERGED},
+    ),
+    "never confirmed": ((UP, A), {"record": recorded(p={"process": 0})}, Row.FIRST_CONFIRMED, {"p": Role.PRIMARY}),
+    "an operator has reopened it": ((UP, A), {"record": OWED}, Row.RECORD_OUTDATED, {"p": Role.PRIMARY}),
+    "privileged clients write to a former primary": (
+        (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.FENCE_BYPASSED, FENCE,
+    ),
+    "a former primary refuses its replica": (
+        (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": SWITCHED},
+        Row.UNSERVED, RecoveryKind.REJOIN,
+    ),
+    "commits wait for the replica of a former primary": (
+        (WAITING, replace(A, reading=UNREADABLE), replace(FOLLOWER, semi_sync=ACKER)),
+        {"record": SWITCHED, "durability": Durability.STRICT}, Row.AWAITED, RecoveryKind.REJOIN,
+    ),
+    "only a deposed server is left": ((DEAD, DETACHED), {"role": Role.DEPOSED}, Row.NO_REPLICA, {}),
+    "primary has lost what a silent replica may have": (
+        (replace(READ_ONLY, **RESTARTED), replace(A, reading=UNREADABLE)),
+        {"record": recorded(p={"position": gtids(101)})}, Row.SILENT_REPLICA, {},
+    ),
+    "primary is dead": ((DEAD, replica("a")), {"findings": (FINDING,)}, Row.FAILED, RecoveryKind.DEAD_PRIMARY),
+    "a rollback has failed": ((DEMOTED, A), {"record": OWED}, Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY),
+    "the same, beside a silent candidate": (
+        (DEMOTED, replace(A, reading=UNREADABLE)), {"record": recorded(Role.CLAIMED, p={"owes_writes": True})},
+        Row.CONTESTED, {},
+    ),
+    "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.REPORTED, {}),
+    "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.CANNOT_REJOIN, RecoveryKind.REBUILD),
+    "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.REBUILD, RecoveryKind.REBUILD),
+    "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("servers", "more", "row", "expected"), BY_RECORD_OR_POLICY.values(), ids=BY_RECORD_OR_POLICY)
+def test_row_leads_to_a_procedure_or_to_notes(
+    servers: tuple[Instance, ...], more: dict[str, Any], row: Row, expected: object
+) -> None:
+    decision = decided(*servers, **more)
+    assert row in decision.rows
+    assert (decision.procedure.kind if decision.procedure else roles(decision)) == expected
+
+
+def test_every_row_is_matched_by_a_case() -> None:
+    decisions = [
+        *(decided(*servers, role=role) for servers, role, _ in (*PROCEDURES.values(), *NOTES.values())),
+        *(decided(*servers, **more) for servers, more, _ in PUBLICATIONS.values()),
+        *(decided(*servers, **more) for servers, more, _, _ in BY_RECORD_OR_POLICY.values()),
+    ]
+    assert {row for decision in decisions for row in decision.rows} == set(Row)
+
+
+def test_every_row_names_one_rule_in_the_order_of_the_tables() -> None:
+    rules: list[decide.Rule[Any]] = [*decide.PUBLICATIONS, *decide.NOTES]
+    rules += [*decide.WRITERS, *decide.OF_PRIMARY, *decide.REPAIRS]
+    assert [*(rule.row for rule in rules), Row.DRIFT] == list(Row)  # Reconciliations follow the tables.
 
 
 def failed(kind: RecoveryKind, times: int, **facts: Any) -> MemberRecord:

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
 from services.recovery.core.cluster.healing import healed_promotions
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
@@ -47,7 +47,12 @@ def test_resume_confirms_the_primary_and_no_other_process() -> None:
 def test_resume_records_the_only_writer() -> None:
     resumed = resumption(record(), [READ_ONLY, PROMOTED, B])
     assert (resumed.primary, resumed.abandoned) == (PROMOTED, {})
-    assert roles_of(resumed.update.notes) == {"a": (Role.PRIMARY, 22), "p": (Role.LEFT, 0), "b": (Role.LEFT, 0)}
+    assert roles_of(resumed.update.notes) == {"a": (Role.PRIMARY, 22), "p": (Role.DEPOSED, 0), "b": (Role.LEFT, 0)}
+
+
+def test_resume_without_a_writer_leaves_the_choice_open() -> None:
+    resumed = resumption(record(a=Role.CLAIMED), [READ_ONLY, replace(PROMOTED, read_only=True), B])
+    assert roles_of(resumed.update.notes) == {"a": (Role.RIVAL, 0), "b": (Role.REPLICA, 0)}
 
 
 def test_resume_allows_a_second_writer_only_if_it_is_the_partner() -> None:
@@ -84,6 +89,30 @@ def test_read_only_member_without_a_source_is_adopted_only_while_no_server_takes
     assert "`primacy read-only a:3306 off`" in adopted.effects[-1]
     with pytest.raises(DeclarationRefused, match="is not writable"):
         adoption(record(), [WRITER, detached], detached)
+
+
+@pytest.mark.parametrize(
+    ("rival", "abandoned"),
+    [
+        (PROMOTED, {}),
+        (replace(PROMOTED, executed_gtid_set=f"{gtids(90)},{A.server_uuid}:1-5"), {A.key: f"{A.server_uuid}:1-5"}),
+        (replace(PROMOTED, gtid_mode="OFF"), {A.key: ""}),
+        (replace(PROMOTED, reading=UNREADABLE), {A.key: ""}),
+    ],
+    ids=["nothing more", "own transactions", "no GTIDs", "silent"],
+)
+@pytest.mark.parametrize("role", [Role.CLAIMED, Role.RIVAL])
+def test_adoption_of_the_primary_deposes_its_rivals(role: Role, rival: Instance, abandoned: object) -> None:
+    kept = adoption(record(a=role), [WRITER, rival, B], WRITER)
+    assert (kept.primary, kept.abandoned, roles_of(kept.update.notes)) == (None, abandoned, {"a": (Role.DEPOSED, 5)})
+
+
+def test_adoption_of_the_primary_needs_a_rival_and_a_reading() -> None:
+    assert adoption(record(), [WRITER, A, B], WRITER).update == RecordUpdate()
+    contested = record(a=Role.RIVAL)
+    assert "`primacy read-only p:3306 off`" in adoption(contested, [READ_ONLY, PROMOTED], READ_ONLY).effects[-1]
+    with pytest.raises(DeclarationRefused, match="does not respond"):
+        adoption(contested, [primary(), PROMOTED], primary())
 
 
 def test_split_takes_the_branch_and_never_the_primary() -> None:

@@ -29,7 +29,7 @@ class State(enum.Enum):
     SILENT = "silent"
     """Its last probe has failed."""
     UNREAD = "unread"
-    """It has not been read since primacy last changed it or its role."""
+    """It has not been read since primacy changed it, since it was claimed, or since the primary changed."""
 
 
 NEW_PROCESS: Final = (State.RESTARTED, State.LOST_DATA)

@@ -36,7 +36,7 @@ class Cluster:
         snapshot: The readings. It has the whole fleet, because a server may have a source in another cluster.
         hands_off: Servers that must not be changed, and so are never promoted, with the reason.
         remembered: The state of its durability in the registry; empty = none.
-        changed_times: When each server was last changed by a procedure, or got another role, by this node's clock.
+        changed_times: When each server was last changed, claimed, or given another primary, by this node's clock.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 

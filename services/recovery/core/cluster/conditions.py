@@ -62,7 +62,7 @@ def may_have_branched(member: Member, known: DecisionInput) -> bool:
 
 
 def primary_has_continued(member: Member, known: DecisionInput) -> bool:
-    """The primary has not restarted, and has taken writes since this member got its role."""
+    """The primary has not restarted, and was read writable after this member was claimed."""
     primary = known.primary
     if primary.reading is None or primary.has_restarted or is_out(primary, known):
         return False
@@ -210,9 +210,14 @@ def is_out(primary: Member, known: DecisionInput) -> bool:
     """It takes no writes, its failure is confirmed, or it is silent and has no replica left that could confirm that."""
     if evidence.failure_of_primary(known) is not None:
         return True
-    if primary.state is State.SILENT:
-        return primary.instance is None or not evidence.witnesses(known)
-    return primary.state is not State.UNREAD and not primary.takes_writes
+    match primary.state:
+        case State.OTHER_SERVER:
+            return True
+        case State.SILENT:
+            return primary.instance is None or not evidence.witnesses(known)
+        case State.UNREAD:
+            return False
+    return not primary.takes_writes
 
 
 def has_failed(_: Member, known: DecisionInput) -> bool:

@@ -67,7 +67,8 @@ RESPONDS, ANY = SAME + UNCONFIRMED + RESTARTED, tuple(State)
 PUBLICATIONS: Final[Sequence[Rule[None]]] = (
     Rule(Row.WATCHED, REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.primary_is_abandoned], None),
     Rule(Row.ELECTED, OTHERS, RESPONDS, [it.is_in_group_of_primary], None),
-    Rule(Row.SWITCHED_BY_HAND, CONTENDERS, RESPONDS, [it.is_followed_by_primary], None),
+    Rule(Row.SWITCHED_BY_HAND, REPLICAS, SAME, [it.is_followed_by_primary], None),
+    Rule(Row.CONTEST_ENDED, CONTENDERS, RESPONDS, [it.is_followed_by_primary], None),
 )
 """The only writer is published without a procedure where others have done all that a procedure would do."""
 
@@ -81,10 +82,10 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.DETACHED_RIVAL, REPLICA + CONTENDERS, RESPONDS, [it.may_have_branched], Role.RIVAL),
     Rule(Row.RESTARTED_RIVAL, LEFT, RESTARTED, [it.may_have_branched], Role.RIVAL),
     Rule(Row.CLAIM_ENDED, CONTENDERS, RESPONDS, [], Role.LEFT),
-    Rule(Row.OUT_OF_ORDER, REPLICAS + DEPOSED + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),
     Rule(Row.ATTACHED_BY_HAND, FENCED + UNUSABLE, RESPONDS, [it.is_attached], do.confirm_as_replica),
     Rule(Row.ATTACHED_BY_OTHERS, DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),
     Rule(Row.FOLLOWS, LEFT, RESPONDS, [it.follows], do.confirm_as_replica),
+    Rule(Row.OUT_OF_ORDER, REPLICAS + DEPOSED + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),
     Rule(Row.CANNOT_APPLY, LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
     Rule(Row.STRANDED, REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),
@@ -176,7 +177,7 @@ def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:
         return None
     if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):
         return writer
-    member = cluster.member_at(writer.key)
+    member = next((member for member in cluster.others if member.record.server_uuid == writer.server_uuid), None)
     if member is None or primary.state is State.UNREAD or (rule := _first_match(PUBLICATIONS, member, known)) is None:
         return None
     rows.add(rule.row)

@@ -34,7 +34,7 @@ class Declaration:
     Attributes:
         effects: One sentence for each consequence.
         primary: The server to publish before the update, whose notes are then part of the publication; None = none.
-        abandoned: By member, the transactions that this server lacks; empty = the member cannot be compared.
+        abandoned: By member, the transactions that the primary lacks; empty = the member cannot be compared.
     """
 
     effects: tuple[str, ...]
@@ -81,8 +81,10 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
         if member.server_uuid == (writer or record).server_uuid:
             continue
         role, reading = member.role, readings.get(member.server_uuid)
-        if role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL, Role.DEPOSED):
-            role = Role.LEFT if reading is not None and reading.read_only else Role.DEPOSED
+        if role in (Role.CLAIMED, Role.RIVAL) and writer is None:  # The operator has not chosen between them.
+            role = Role.RIVAL
+        elif role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL, Role.DEPOSED):
+            role = Role.LEFT if reading is not None and reading.read_only and reading.sources else Role.DEPOSED
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
         position = "" if member.role is Role.PRIMARY else member.position
@@ -121,8 +123,10 @@ def _confirmation(record: ClusterRecord, servers: Sequence[Instance], primary: I
             case Unknown():
                 abandoned[member.endpoint] = ""
     notes = tuple(replace(member.without_back_off(), role=Role.DEPOSED) for member in contenders)
-    effects = (f"{primary.key} stays the primary", *(f"{member.endpoint} is made read-only" for member in contenders))
-    return Declaration(effects, RecordUpdate(notes=notes), abandoned=abandoned)
+    effects = [*(f"{member.endpoint} is made read-only" for member in contenders), f"{primary.key} stays the primary"]
+    if not primary.writable:
+        effects.append(f"unless it has restarted, it stays read-only until `primacy read-only {primary.key} off`")
+    return Declaration(tuple(effects), RecordUpdate(notes=notes), abandoned=abandoned)
 
 
 def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: Instance) -> Declaration:

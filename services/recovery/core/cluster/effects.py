@@ -119,9 +119,10 @@ def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
 
 def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice compares the primary with its rivals, and offers `adopt`, `split` or `rebuild`."""
-    contenders = known.cluster.contenders
-    is_passing = known.open is not None or all(contender.state is State.UNREAD for contender in contenders)
-    if known.cluster.with_role(Role.RIVAL) or not is_passing:  # Every promotion claims its server for a moment.
+    # Every promotion claims its server for a moment, and a rebuild removes the channel of its server.
+    changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
+    contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
+    if any(contender.role is Role.RIVAL or contender.state is not State.UNREAD for contender in contenders):
         yield known.wait(row, None, member.key, *remedies.of_rivals(known))
 
 

@@ -47,7 +47,7 @@ def _rivalry(rival: Member, primary: Member) -> str:
 
 def _adoption(member: Member, primary: Member) -> str:
     opening = f", and `primacy read-only {member.key} off` opens it"
-    is_closed = member is not primary and member.is_read_only
+    is_closed = member.is_read_only and not (member is primary and primary.has_restarted)  # That one is reopened.
     return (
         f"`primacy adopt {member.key} --accept-loss` keeps it, and gives up what it lacks{opening if is_closed else ''}"
     )

@@ -22,7 +22,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import instance_of, is_absent
+from services.recovery.core.cluster.situation import instance_of, is_absent, silence
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
@@ -305,7 +305,8 @@ class RecoveryMachine:
         if (promotes or not server.writable) and (
             problem := why_abandons(situation, server, recovery.loss if promotes else None)
         ):
-            return GuardResult.of(step, PlanRefusal.VETO, problem)
+            silent = silence(server)  # Then it is not known what it lacks.
+            return GuardResult.of(step, PlanRefusal.VETO, f"{server.key} {silent}" if silent else problem)
         self.run.update(waivers=tuple(map(str, writers)))
         return None
 

@@ -307,7 +307,7 @@ def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
     if (channel := next(broken, None)) is not None and role is Role.REPLICA:
         error = channel.sql_error or channel.io_error
         raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}; see `primacy explain {key}`")
-    if role in (Role.DIVERGED, Role.COPYING) or (role is None and not server.sources):
+    if role in (Role.RIVAL, Role.DIVERGED, Role.COPYING) or (role is None and not server.sources):
         raise WorkRefused(f"{key} stays drained, because its data is not that of its cluster: `primacy rebuild {key}`")
     if role is not Role.REPLICA:
         return Waiting(f"{key} has not rejoined yet{_blocker(place, key)}")

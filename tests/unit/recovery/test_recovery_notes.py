@@ -1,0 +1,49 @@
+"""What the record keeps of a failover or a switchover that has promoted no server."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from services.recovery.core.cluster.notes import notes_of_end
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.run import Run
+from services.recovery.core.steps.block import block_step
+from services.recovery.core.steps.demote import demote_step
+from services.recovery.core.steps.operations import StartReplica
+from services.recovery.core.steps.promote import promote_step
+from services.shared.topology.role import Role
+from tests.support.recovery.topologies import CLUSTER, READ, P, cluster_of, primary, record_of, replica
+
+UP, A = primary(reading=READ), replica("a")
+DEMOTE, BLOCK = (replace(step, state=StepState.DONE) for step in (demote_step(UP, A), block_step(UP)))
+FREEZE = Step(0, StepKind.FREEZE, A.key, undo=(StartReplica(),), state=StepState.DONE)
+PROMOTE = replace(promote_step(A, UP), state=StepState.UNKNOWN)
+RESTORE = Step(0, StepKind.RESTORE, P, state=StepState.DONE)
+SWITCHOVER, FAILOVER = RecoveryKind.SWITCHOVER, RecoveryKind.DEAD_PRIMARY
+
+OWED: dict[str, tuple[RecoveryKind, tuple[Step, ...], tuple[bool, Role]]] = {
+    "rolled back": (SWITCHOVER, (DEMOTE, BLOCK, RESTORE), (False, Role.REPLICA)),
+    "the rollback has failed": (SWITCHOVER, (BLOCK, replace(RESTORE, state=StepState.FAILED)), (True, Role.REPLICA)),
+    "it was never tried": (SWITCHOVER, (DEMOTE, BLOCK), (True, Role.REPLICA)),
+    "nothing was blocked": (SWITCHOVER, (DEMOTE, replace(BLOCK, state=StepState.SKIPPED)), (False, Role.REPLICA)),
+    "a replica stays frozen": (FAILOVER, (FREEZE,), (False, Role.LEFT)),
+    "it was restored": (FAILOVER, (FREEZE, replace(RESTORE, instance=A.key)), (False, Role.REPLICA)),
+    "the note of a promotion is not replaced": (FAILOVER, (FREEZE, PROMOTE), (False, Role.REPLICA)),
+    "another procedure": (RecoveryKind.RECONNECT, (FREEZE,), (False, Role.REPLICA)),
+}
+
+
+@pytest.mark.parametrize(("kind", "steps", "expected"), OWED.values(), ids=OWED)
+def test_what_a_rollback_owes(kind: RecoveryKind, steps: tuple[Step, ...], expected: tuple[bool, Role]) -> None:
+    record = record_of(UP, A)
+    cluster = cluster_of(UP, A, record=record)
+    run = Run(Recovery("r", kind, CLUSTER, P, state=RecoveryState.FAILED, steps=steps), cluster, timedelta(seconds=1))
+    run.snapshot = cluster.snapshot
+
+    members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
+
+    assert (members[P].owes_writes, members[A.key].role) == expected
