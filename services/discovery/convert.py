@@ -76,6 +76,7 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
         server_uuid="" if record.merged_into else primary.server_uuid.lower(),
         epoch=primary.epoch,
         members=members,
+        writes_closed=primary.writes_closed,
         endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,
         forgotten=tuple(map(_forgotten_from_proto, record.forgotten)),
         upstreams=tuple(map(upstream_from_proto, record.upstreams)),

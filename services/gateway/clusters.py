@@ -41,6 +41,7 @@ class Standing(enum.StrEnum):
     """What a gateway knows about a published primary; see `docs/reference/http.md#the-stream-of-routes`."""
 
     REPLACED = "replaced"
+    CLOSED = "closed"
     DRAINING = "draining"
     CURRENT = "current"
     ABANDONED = "abandoned"
@@ -81,6 +82,8 @@ class ClusterFollower:
             return Standing.REPLACED if has_leader else Standing.ABANDONED
         if is_probed and self._withdrawn:
             return Standing.DOUBTFUL
+        if primary.writes_closed:  # Without a leader, this node may have missed the opening.
+            return Standing.CLOSED if has_leader else Standing.DOUBTFUL
         if has_leader:
             return Standing.DRAINING if self._directory.drain_left_s(primary) else Standing.CURRENT
         is_followed = is_probed and now < self._followed_at + self._tolerated_s()

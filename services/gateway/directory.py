@@ -55,6 +55,7 @@ class PublishedPrimary:
     alias: str
     endpoint: str
     epoch: int
+    writes_closed: bool = False
 
 
 class DirectoryFollower:
@@ -186,7 +187,7 @@ class DirectoryFollower:
         }
         primaries = {
             primary.cluster_id: PublishedPrimary(
-                primary.cluster_id, primary.alias, plain(primary.endpoint), primary.epoch
+                primary.cluster_id, primary.alias, plain(primary.endpoint), primary.epoch, primary.writes_closed
             )
             for primary in self._by_id.values()
         }

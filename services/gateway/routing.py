@@ -24,7 +24,7 @@ from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
 ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
 _HEARTBEAT_S: Final = 1.0
-_ROUTABLE: Final = (Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
+_READABLE: Final = (Standing.CLOSED, Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
 _MOST_CLUSTERS: Final = 200
 """The names in a request of HAProxy must fit into its buffer of 16 KB."""
 
@@ -67,6 +67,8 @@ class Routing:
         primary = self._directory.primary_of(name)
         if primary is None:
             return _verdict(False, f"{name} has no published primary")
+        if primary.writes_closed:
+            return _verdict(False, f"writes to {primary.alias} are closed")
         cluster = self._clusters.of(primary)
         match cluster.standing(primary):
             case Standing.UNVERIFIED if not cluster.evaluated.is_set():
@@ -187,7 +189,7 @@ class Routing:
         chosen = [name for name in fit if site and replicas[name].data_center == site]
         chosen = chosen or [name for name in fit if name not in distant]
         fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
-        if cluster.standing(primary) in _ROUTABLE:
+        if cluster.standing(primary) in _READABLE:
             fresh.append(primary.endpoint)
             if not chosen and self._directory.policy_of(primary).read_from_primary:
                 chosen = [primary.endpoint]

@@ -434,6 +434,86 @@ async def primary_that_was_made_read_only_is_reopened_only_by_policy(fleet: Flee
     assert_whole(fleet, [p])
 
 
+async def assert_closed(fleet: Fleet, primaries: Collection[Server]) -> None:
+    """Require a cluster that is whole but for its writes, which no router sends and no alarm misses."""
+    cluster = fleet.clusters[0]
+    await asyncio.sleep(2)
+    await fleet.world.until(lambda: health_of(fleet).verdict == health_pb2.VERDICT_HEALTHY, 20)
+    health = health_of(fleet)
+    assert cluster.published in primaries
+    assert list(cluster.defects()) == [f"{cluster.published} commits no writes"]
+    assert (health.verdict, health.closure.reason) == (health_pb2.VERDICT_HEALTHY, "moved"), health.story
+    assert health.story.headline.startswith("writes are closed by")
+    assert not recovery_node(fleet).state.open_records()
+
+
+async def open_writes(fleet: Fleet) -> None:
+    primary = fleet.clusters[0].rightful
+    await run(fleet, f"read-only {primary.key} off")
+    await wait(fleet, 3)
+    assert_whole(fleet, [primary])
+    assert fleet.world.now_s - fleet.clusters[0].routed_s < 1
+
+
+@case(WRITABLE, Row.WRITES_CLOSED, Row.RESTART_CONFIRMED, node_count=1)
+async def closed_primary_starts_writable(fleet: Fleet) -> None:
+    cluster = fleet.clusters[0]
+    p = cluster.members[0]
+    await run(fleet, "policy set fleet --recover-read-only-primary")
+    await run(fleet, f"read-only {p.key} on --reason moved")
+    await restart_nodes(fleet)
+    await assert_closed(fleet, [p])
+    routed_s = cluster.routed_s
+    await run(fleet, f"pause {p.key}")
+    await inject(fleet, Action.KILL, p, 2)
+    await wait(fleet, 3)
+    assert (p.variables.read_only, cluster.routed_s) == (False, routed_s)
+    await run(fleet, f"resume {p.key}")
+    await assert_closed(fleet, [p])
+    await run(fleet, f"downtime begin {p.key}")
+    await inject(fleet, Action.KILL, p, 2)
+    await run(fleet, f"downtime end {p.key}")
+    await wait(fleet, 6)
+    await assert_closed(fleet, [p])
+    await open_writes(fleet)
+
+
+async def closed_cluster_changes_its_primary(fleet: Fleet) -> None:
+    p, *replicas = fleet.clusters[0].members
+    await run(fleet, f"read-only {p.key} on --reason moved")
+    await assert_closed(fleet, [p])
+    await inject(fleet, Action.KILL, p, 4)
+    await wait(fleet, 8)
+    await run(fleet, "acknowledge --all")
+    await assert_closed(fleet, replicas)
+    await run(fleet, f"switchover {fleet.clusters[0].endpoint} --to {p.key}")
+    await wait(fleet, 4)
+    await assert_closed(fleet, [p])
+    await open_writes(fleet)
+
+
+for flavor in Flavor:
+    case(replace(READ_ONLY, flavor=flavor, fleet_policy=STRICT), Row.FAILED, node_count=1)(
+        closed_cluster_changes_its_primary
+    )
+
+
+@case(READ_ONLY, Row.ADOPT, Row.WRITES_CLOSED, node_count=1)
+async def closed_cluster_adopts_a_server_and_rebuilds_a_replica(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    await run(fleet, f"read-only {p.key} on --reason moved")
+    await wait(fleet, 2)
+    await remove_channel(r1)
+    set_read_only(r1, "OFF")
+    fleet.checker.on_promoted_by_hand(r1)
+    await wait(fleet, 12)
+    await run(fleet, "acknowledge --all")
+    await run(fleet, f"rebuild {r2.key}")
+    await wait(fleet, 4)
+    await assert_closed(fleet, [r1])
+    await open_writes(fleet)
+
+
 @case(replace(READ_ONLY, topology="p@dc1 -> r1@dc2(r2@dc3)"), Row.REPORTED)
 async def replica_of_a_dead_replica_is_relocated(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members

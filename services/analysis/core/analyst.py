@@ -374,7 +374,10 @@ class Analyst:
         limits = self._cluster_limits.get(instance.cluster_id, self._limits)
         if policy := self._instance_policies.get(instance.key):
             limits = limits_with_policy(limits, policy)
-        instance_facts = circumstances_of(subject, replicas, self._memory, limits, now, replaced=replaced)
+        is_closed = self._view.is_closed(instance.cluster_id)
+        instance_facts = circumstances_of(
+            subject, replicas, self._memory, limits, now, replaced=replaced, writes_closed=is_closed
+        )
         warnings = warn(instance_facts)
         if replaced:  # It should be read-only.
             warnings = tuple(warning for warning in warnings if warning is not StructureWarning.READ_ONLY_PRIMARY)

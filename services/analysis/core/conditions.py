@@ -90,6 +90,18 @@ def _monitored(view: ClusterView) -> Iterator[Gap]:
 
 def _writable(view: ClusterView) -> Iterator[Gap]:
     yield from _without_writer(view)
+    yield from _closed(view) if view.cluster.writes_closed else _open(view)
+
+
+def _closed(view: ClusterView) -> Iterator[Gap]:
+    for server in view.in_order():
+        if server.reading.last_check_valid and (server.takes_writes or server.read_only is None):
+            yield Gap(
+                server.key, "it may accept writes, although they are closed", f"`primacy read-only {server.key} on`"
+            )
+
+
+def _open(view: ClusterView) -> Iterator[Gap]:
     for writer in view.writers:
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
@@ -180,6 +192,8 @@ def _proven(claim: Claim, view: ClusterView) -> str:
     match claim:
         case Claim.MONITORED:
             return "every server that the cluster names was read recently"
+        case Claim.WRITABLE if view.cluster.writes_closed:
+            return "writes are closed by an operator, and no server accepts any"
         case Claim.WRITABLE:
             return f"writes are accepted only by {', '.join(str(writer.key) for writer in view.writers)}"
         case Claim.REPLICATING if len(view.instances) == 1:

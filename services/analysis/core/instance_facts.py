@@ -93,6 +93,7 @@ class InstanceFacts:
         stalled_for: How long probes have shown that its commits wait for a frozen or full disk; None = they do not.
         replaced: It has no source or is a co-primary, but the record of its cluster has another primary.
         role: Its role in that record; None = it has none.
+        writes_closed: By that record, an operator has closed the writes of its cluster.
     """
 
     instance: InstanceKey
@@ -122,6 +123,7 @@ class InstanceFacts:
     timeout: FailureTimeout = NOT_WAITING
     replaced: bool = False
     role: Role | None = None
+    writes_closed: bool = False
     limits: AnalysisLimits = field(default_factory=AnalysisLimits)
 
     @property
@@ -165,6 +167,7 @@ def circumstances_of(
     now: datetime,
     *,
     replaced: bool = False,
+    writes_closed: bool = False,
 ) -> InstanceFacts:
     """Return the facts about `subject` that rules test.
 
@@ -214,6 +217,7 @@ def circumstances_of(
         timeout=NOT_WAITING if answers else failure_timeout_of(subject, replicas, memory, limits, now),
         replaced=replaced and (is_primary(subject) or co_primary),  # A replica has another primary, but no successor.
         role=subject.role,
+        writes_closed=writes_closed,
         limits=limits,
     )
 

@@ -255,7 +255,9 @@ RECOVERS_READ_ONLY: Final = Condition(
     lambda c: _state(c.limits.recover_read_only_primary),
 )
 READ_ONLY: Final = Condition(
-    "it is read-only", lambda c: c.read_only is True, lambda c: f"read_only {_state(c.read_only)}"
+    "it is read-only",
+    lambda c: c.read_only is True and not c.writes_closed,
+    lambda c: f"read_only {_state(c.read_only)}" + (", as intended: writes are closed" if c.writes_closed else ""),
 )
 
 SEMI_SYNC_FALLEN_BACK: Final = Condition(

@@ -37,6 +37,7 @@ from services.shared.topology.upstreams import written_by
 
 _Index = TypeVar("_Index")
 _PLACE = attrgetter("place")
+_IDENTITY = attrgetter("alias", "primary", "epoch", "writes_closed")
 
 
 class TopologyView:
@@ -89,8 +90,7 @@ class TopologyView:
     def _rename(self, cluster: Cluster) -> bool:
         before = self.clusters.get(cluster.cluster_id)
         self.clusters[cluster.cluster_id] = cluster
-        identity = (cluster.alias, cluster.primary, cluster.epoch)
-        return before is None or (before.alias, before.primary, before.epoch) != identity
+        return before is None or _IDENTITY(before) != _IDENTITY(cluster)
 
     def _remove(self, key: InstanceKey) -> set[InstanceKey]:
         before = self.instances.pop(key, None)
@@ -186,6 +186,11 @@ class TopologyView:
         has_other_primary = cluster is not None and cluster.epoch > 0 and cluster.primary not in (None, instance.key)
         return instance.role in REPLACED or has_other_primary
 
+    def is_closed(self, cluster_id: str) -> bool:
+        """Return whether an operator has closed the writes of a cluster."""
+        cluster = self.clusters.get(cluster_id)
+        return cluster is not None and cluster.writes_closed
+
     def primary_of(self, cluster_id: str) -> InstanceKey | None:
         """Return the primary of a cluster; None if there is none, or more than one."""
         cluster = self.clusters.get(cluster_id)
@@ -274,6 +279,11 @@ class ClusterView:
         durability = self.context.durability
         return durability is not None and durability.is_strict and never_falls_back(primary.semi_sync)
 
+    def is_in_place(self, server: Instance) -> bool:
+        """Return whether a server works as a primary: it is writable, or is the recorded one of a closed cluster."""
+        is_closed = self.cluster.writes_closed and server.role is Role.PRIMARY and server.reading.last_check_valid
+        return (server.writable or is_closed) and server.is_top
+
     @cached_property
     def recorded_primary(self) -> Instance | None:
         """The primary, or else the member with that role although it has a source, as after a power cut."""
@@ -285,7 +295,7 @@ class ClusterView:
 
         Of two writable co-primaries, it is the one with the role, or else the one with an upstream, or else the first.
         """
-        writers = (server for server in self.in_order() if server.co_primary and server.leads)
+        writers = (server for server in self.in_order() if server.co_primary and self.is_in_place(server))
         return self.primary or max(
             writers, key=lambda server: (server.role is Role.PRIMARY, bool(server.upstreams)), default=None
         )
@@ -313,11 +323,11 @@ class ClusterView:
 
     @cached_property
     def writers(self) -> list[Instance]:
-        """The servers that accept writes and should: the primary, co-primaries, members of a multi-primary group."""
+        """The servers that are in place and should be: the primary, co-primaries, members of a multi-primary group."""
         return [
             server
             for server in self.in_order()
-            if server.leads
+            if self.is_in_place(server)
             and (server is self.primary or server.co_primary or (server.group and server.group.single_primary is False))
         ]
 

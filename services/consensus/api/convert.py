@@ -12,7 +12,7 @@ from datetime import timedelta
 from typing import Final
 
 from google.protobuf import duration_pb2
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
@@ -22,6 +22,7 @@ from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
     CloseRecovery,
+    Closure,
     ClusterMember,
     EffectKind,
     NoteStop,
@@ -205,7 +206,17 @@ def register_from_proto(request: journal_pb2.RegisterRecoveryRequest) -> Registe
         expected_epoch=request.expected_epoch if request.HasField("expected_epoch") else None,
         expected_version=request.expected_version if request.HasField("expected_version") else None,
         notes=_notes_from_request(request.notes),
+        closure=_closure_from_request(request),
     )
+
+
+def _closure_from_request(request: journal_pb2.RegisterRecoveryRequest) -> Closure | UnsetType | None:
+    if not request.HasField("closure"):
+        return None if request.open_writes else UNSET
+    text_from_request(request.closure.owner, "closure.owner", required=False, longest=MAX_STATEMENT)
+    text_from_request(request.closure.reason, "closure.reason", required=False, longest=MAX_STATEMENT)
+    _check_time(request.closure.begin_time.seconds, "closure.begin_time")
+    return _closure_from_proto(request.closure)
 
 
 def adopt_from_proto(request: journal_pb2.AdoptRecoveryRequest) -> AdoptRecovery:
@@ -338,6 +349,7 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
 
 _member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"})[1]
 _pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
+_closure_from_proto = mapping(Closure, cluster_pb2.Closure, names={"begin_ms": "begin_time"})[1]
 mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forget_time"})
 mapping(ServerEffect, cluster_pb2.ServerEffect, names={"write_ms": "write_time"})
 _cluster_to_proto = mapping(
@@ -353,6 +365,7 @@ def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journa
     if record.planned_work:
         message.planned_work.ParseFromString(record.planned_work)
     message.primary.CopyFrom(primary_to_proto(primary))
+    message.primary.writes_closed = record.closure is not None
     if record.drain is not None:
         message.primary.drain.CopyFrom(drain_to_proto(record.drain))
     for upstream in record.upstreams:

@@ -141,9 +141,9 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
     def _named(self, primary: PublishedPrimary) -> pb.Primary:
         name = self._app.loop.machine.registry.get("cluster_name", primary.cluster_id)
         message = convert.primary_to_proto(primary, name.value.alias if name is not None else "")
-        message.subclusters.extend(
-            convert.subclusters_to_proto(self._app.loop.machine.clusters.get(primary.cluster_id))
-        )
+        record = self._app.loop.machine.clusters.get(primary.cluster_id)
+        message.subclusters.extend(convert.subclusters_to_proto(record))
+        message.writes_closed = record.closure is not None
         if (drain := self._drain_of(primary)) and (remaining_ms := drain.remaining_ms(wall_clock_ms())):
             message.drain.CopyFrom(convert.drain_to_proto(drain, remaining_ms))
         return message

@@ -220,7 +220,8 @@ async def relocate(
 async def read_only(change: Change, session: CommandSession, value: SwitchArgument) -> Exit:
     """Make a server read-only (on) or writable (off).
 
-    Refuses to create a second writable primary.
+    On the primary, this closes or opens the writes of its cluster: they stay closed after a restart, a failover or a
+    switchover. Refuses to create a second writable primary.
     """
     is_on = value is Switch.ON
     result = "{instance} is now read-only." if is_on else "{instance} is now writable."

@@ -19,7 +19,8 @@ local SHARED_S = 0.2
 
 -- Within an epoch, the report with the highest rank decides.
 local STANDINGS = {
-    replaced = { rank = 7, has_leader = true },
+    replaced = { rank = 8, has_leader = true },
+    closed = { rank = 7, has_leader = true },
     draining = { rank = 6, has_leader = true, writable = true },
     current = { rank = 5, has_leader = true, writable = true },
     abandoned = { rank = 4 },

@@ -102,6 +102,7 @@ def cluster_of(
         suspect_count=sum(1 for one in members if one.suspicion is not None and one.suspicion.complete_time is None),
         epoch=published.epoch if published is not None else 0,
         upstreams=published.upstreams if published is not None else (),
+        writes_closed=published is not None and published.writes_closed,
         group_name=next((instance.group.name for instance in members if instance.group is not None), ""),
     )
 

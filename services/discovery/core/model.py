@@ -142,6 +142,7 @@ class DirectoryEntry:
     replica_uuids: tuple[str, ...] = ()
     forgotten_primary_uuids: tuple[str, ...] = ()
     drained: tuple[tuple[InstanceKey, Downtime], ...] = ()
+    writes_closed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -522,7 +522,7 @@ ACTIONS: Final[Mapping[str, Handler]] = {
     "disable-semi-sync-master": _simple("SetSemiSync", source_side=False),
     "enable-semi-sync-replica": _simple("SetSemiSync", replica_side=True),
     "disable-semi-sync-replica": _simple("SetSemiSync", replica_side=False),
-    "set-read-only": _simple("SetReadOnly", read_only=True),
+    "set-read-only": _simple("SetReadOnly", read_only=True, keep_open=True),  # Scripts expect a writable successor.
     "set-writeable": _simple("SetReadOnly", read_only=False),
     "delay-replication": _delay,
     "purge-binary-logs": _purge,

@@ -31,7 +31,9 @@ from services.recovery.core.model.errors import (
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.switchover import drain_length
+from services.recovery.core.safety.closed_writes import closure_by, opens_writes
 from services.recovery.messages.convert import (
+    closure_to_proto,
     lease_from_proto,
     members_to_proto,
     pause_to_proto,
@@ -109,6 +111,10 @@ class ConsensusClient:
             expected_version=recovery.expected_version,
             notes=members_to_proto(notes),
         )
+        if (closure := closure_by(recovery)) is not None:
+            request.closure.CopyFrom(closure_to_proto(closure))
+        elif opens_writes(recovery):
+            request.open_writes = True
         response = await _call(recovery, self.records.RegisterRecovery(request, **_within()))
         return record_from_proto(response.record)
 

@@ -124,7 +124,8 @@ class Declarations:
             if dry_run or not rivals:
                 return await self._apply(record, declaration, owner, dry_run=dry_run)
             for rival in rivals:
-                change = await self._app.requests.change(ChangeRequest(ChangeKind.SET_READ_ONLY, rival, owner=owner))
+                request = ChangeRequest(ChangeKind.SET_READ_ONLY, rival, keep_open=True, owner=owner)
+                change = await self._app.requests.change(request)
                 if not change.state.promoted:
                     raise DeclarationRefused(f"{rival} could not be made read-only: {change.error}")
                 stopped.append(rival)
@@ -243,7 +244,7 @@ class Declarations:
             if top.read_only is not True and top.key not in stopped:
                 stopped.append(top.key)
                 if not dry_run:
-                    await self._change(ChangeRequest(ChangeKind.SET_READ_ONLY, top.key, owner=owner))
+                    await self._change(ChangeRequest(ChangeKind.SET_READ_ONLY, top.key, keep_open=True, owner=owner))
                     return await attempt()  # Only a reading from after its last write shows that it has nothing more.
             effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects, *replacements)
             outcome = await self._apply(record, replace(declaration, effects=effects), dry_run=dry_run)

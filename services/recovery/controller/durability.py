@@ -167,7 +167,7 @@ class DurabilityKeeper:
         situation = await with_configuration(known, self._node.executor)
         is_current = event_count == self._state.recovery_events[primary.cluster_id]
         is_current &= situation.primary.server_uuid == primary.server_uuid
-        if not is_current or not situation.primary.leads or not self._node.may_act:
+        if not is_current or not situation.cluster.is_in_place(situation.primary) or not self._node.may_act:
             return False
 
         steps = plan_reconcile(situation).steps

@@ -480,5 +480,6 @@ def _announced(primary: ClusterRecord) -> object:
         primary.epoch,
         primary.log_index,
         primary.drain,
+        primary.closure,
         primary.subclusters,
     )

@@ -19,11 +19,11 @@ from services.recovery.core.steps.operations import (
     StopReplica,
     apply_all,
 )
-from services.recovery.core.steps.promote import PromoteResult
+from services.recovery.core.steps.promote import PromoteCommand, PromoteResult
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.session import Ahead
-from services.recovery.execute.work import AnyWork, StepFailed, describe
+from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -35,16 +35,16 @@ _BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_
 _AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT)
 
 
-def promote(work: AnyWork) -> StepResult:
-    """Remove replication from a server, or keep only that of its co-primary, and make it writable."""
-    step = work.command.step
+def promote(work: Work[PromoteCommand]) -> StepResult:
+    """Remove replication from a server, or keep only that of its co-primary; open it unless writes are closed."""
+    step, opens = work.command.step, not work.command.writes_closed
     switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
     work.session.read_ahead(Ahead.SERVER, *(() if switches else _BEFORE_WRITES))
     state, in_pair = work.read(), step.source is not None
     settled = all(
         channel.source == step.source and channel.io_state is not ThreadState.OFF for channel in state.channels
     )
-    if settled and state.read_only is False and not state.super_read_only:
+    if opens and settled and state.read_only is False and not state.super_read_only:
         work.send_all(switches)
         admit_writes(work)
         return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
@@ -53,18 +53,19 @@ def promote(work: AnyWork) -> StepResult:
     work.send_all(switches, (*writable, *rest), then_read=_BEFORE_WRITES)
     if not in_pair and not work.session.dialect.mariadb:
         end_waiting_appliers(work)  # Everything that was completely received is applied by now.
-    if locked := release_locks(work):
+    if opens and (locked := release_locks(work)):
         raise StepFailed(f"it is still read-only: {locked}", (*writable, *rest))
     work.session.unpromoted = False
     work.send_all(writable, rest, then_read=_AFTER_WRITES)
-    admit_writes(work, rest)
+    if opens:
+        admit_writes(work, rest)
     began = monotonic_s()
     if state.channels and not in_pair:
         work.remember_account(state.channels[0].name)
     is_stopping = not in_pair and any(_is_stopping(work, channel) for channel in state.channels)
     problem = "its IO thread has not stopped yet" if is_stopping else send_without_waiting(work, rest, in_pair=in_pair)
     reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
-    outcome = f"writable; but {problem}" if problem else "writable"
+    outcome = ("writable" if opens else "promoted, with writes closed") + (f"; but {problem}" if problem else "")
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
     return replace(result, since=timedelta(seconds=monotonic_s() - began))
 

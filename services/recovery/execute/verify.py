@@ -31,7 +31,8 @@ async def verify(
         _what_differs(state, command) if state.reading.last_check_valid else f"{state.key}: {state.reading.error}"
         for state in states
     ]
-    primary, must_commit = command.instance, command.recovery.kind not in _ABOUT_ANOTHER_SERVER
+    primary = command.instance
+    must_commit = command.recovery.kind not in _ABOUT_ANOTHER_SERVER and not command.writes_closed
     if primary is not None and must_commit and not differences[0] and (problem := await why_no_commits(primary)):
         differences.append(f"applications cannot commit on {primary.key}: {problem}")
     former = command.former
@@ -58,11 +59,10 @@ def _what_differs(state: Instance, command: VerifyCommand) -> str:
     source = command.recovery.source_after(state.key)
     if command.instance is not None and state.key == command.instance.key:
         alone = all(channel.source == source for channel in state.channels)  # Only a co-primary has one.
-        return (
-            ""
-            if state.read_only is False and (alone or command.recovery.kind.attaches)
-            else f"{state.key} is not writable as a primary"
-        )
+        is_top = alone or command.recovery.kind.attaches
+        if command.writes_closed:
+            return "" if is_top else f"{state.key} still has a source"
+        return "" if is_top and state.read_only is False else f"{state.key} is not writable as a primary"
     channel = channel_from(state, source) if source is not None else None
     if channel is not None and channel.replicating:
         return ""

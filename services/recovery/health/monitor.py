@@ -35,6 +35,7 @@ from services.recovery.health.routers import doubtful_routes, misrouted
 from services.recovery.health.story import ClusterFacts, story_of
 from services.recovery.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
 from services.recovery.messages.convert import (
+    closure_to_proto,
     pause_to_proto,
     planned_work_to_proto,
     promotion_to_proto,
@@ -292,6 +293,8 @@ class HealthMonitor:
             health.standbys.extend(map(standby_to_proto, standbys_of(published, topology)))
             if (planned_work := planned_work_to_proto(published.planned_work)).ByteSize():
                 health.planned_work.CopyFrom(planned_work)
+            if published.closure is not None:
+                health.closure.CopyFrom(closure_to_proto(published.closure))
             if published.recovery_id:
                 health.last_promotion.CopyFrom(promotion_to_proto(published, state.records.get(published.recovery_id)))
         if (pause := state.pause_of(cluster_id, now)) is not None:

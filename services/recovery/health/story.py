@@ -24,6 +24,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.safety.loss import with_actual_loss
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.verdict import PENDING_FOR
+from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -137,6 +138,10 @@ def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
         damage = [problem for problem in problems if problem.meaning == _MEANINGS[Condition.TYPE_CONSISTENT]]
         others = [problem for problem in problems if problem not in damage]
         statements = [*damage, *promotion, *_running(facts), *waits, *others, *_outlook(health, facts)]
+        if (record := facts.cluster.record) is not None and record.closure is not None:
+            opening = _Statement("", f"`primacy read-only {record.endpoint} off` opens them")
+            first = f"{record.closure} since {moment(record.closure.begin_time)}."
+            return _story(first, [opening, *statements], [*waits, *problems])
         return _story(f"writes work{where}.", statements, [*waits, *problems])
     if _is_resuming(health, facts):
         return _story("writes are resuming.", promotion, [*waits, _Statement("", "", [_WAIT])])

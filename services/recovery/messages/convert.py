@@ -24,7 +24,15 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
 from services.recovery.core.cluster.attempts import Attempt
-from services.recovery.core.cluster.record import ClusterRecord, Drain, EffectKind, MemberRecord, Pause, ServerEffect
+from services.recovery.core.cluster.record import (
+    Closure,
+    ClusterRecord,
+    Drain,
+    EffectKind,
+    MemberRecord,
+    Pause,
+    ServerEffect,
+)
 from services.recovery.core.cluster.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
@@ -296,11 +304,8 @@ mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
     ClusterRecord,
     primary_pb2.Primary,
-    names=dict.fromkeys(
-        ("version", "members", "pause", "partner", "forgotten", "upstreams", "planned_work", "effects", "merged_into"),
-        "",
-    ),
-    without=("published_alias", "host", "port", "subclusters"),
+    names=dict.fromkeys(journal_pb2.ClusterRecord.DESCRIPTOR.fields_by_name, ""),
+    without=("published_alias", "host", "port", "subclusters", "writes_closed"),
 )[1]
 _OPAQUE: Final = ("failed_kind", "acknowledged", "errant")
 """The fields of a member that consensus stores without knowing their types."""
@@ -311,6 +316,7 @@ _effect_from_proto = mapping(ServerEffect, cluster_pb2.ServerEffect)[1]
 _effect_number = enum_mapping(EffectKind, cluster_pb2.ServerEffect.Kind.DESCRIPTOR)[0]
 _KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
+closure_to_proto, _closure_from_proto = mapping(Closure, cluster_pb2.Closure)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
 planned_work_to_proto, _planned_work_from_proto = mapping(PlannedWork, cluster_pb2.PlannedWork)
 _LONGEST_POSITION: Final = 16_000
@@ -390,6 +396,7 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> ClusterRecord:
         members=tuple(map(member_from_proto, message.members)),
         effects=tuple(map(_effect_from_proto, message.effects)),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
+        closure=_closure_from_proto(message.closure) if message.HasField("closure") else None,
         partner=message.partner,
         merged_into=message.merged_into,
         upstreams=tuple(map(upstream_from_proto, message.upstreams)),

@@ -271,9 +271,14 @@ class Instance(Value, frozen=True):
         return bool(self.tx_read_only) and self.read_only_write_time is not None
 
     @property
+    def is_top(self) -> bool:
+        """Whether it has the place of a primary: no source, or only its co-primary, and it is in its group if any."""
+        return (self.co_primary or not self.sources) and not self.is_outside_group
+
+    @property
     def leads(self) -> bool:
-        """Whether it is writable as a primary: it has no source, or only its co-primary, and is in its group if any."""
-        return self.writable and (self.co_primary or not self.sources) and not self.is_outside_group
+        """Whether it is writable as a primary."""
+        return self.writable and self.is_top
 
     @property
     def is_outside_group(self) -> bool:

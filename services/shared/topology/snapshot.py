@@ -30,6 +30,7 @@ class Cluster:
     group_name: str = ""
     suspect_count: int = 0
     upstreams: tuple[Upstream, ...] = ()
+    writes_closed: bool = False
 
     @property
     def scope_argument(self) -> str:

@@ -134,3 +134,35 @@ async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp
         await operator.run("adopt {a} --accept-loss")
         await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
         assert [await rows(server) for server in fleet] == [[0, 2], [0, 1], [0, 1]]
+
+
+async def test_closed_writes_are_no_alarm_and_outlast_a_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("rule set {a} prefer")
+        await insert(p, 1)
+        await operator.run("read-only {p} on --reason moved")
+
+        async def is_closed_without_alarm() -> bool:
+            status = " ".join((await operator.run("status shop --full")).split())
+            return all(text in status for text in ("(moved)", "no server accepts any", f"read-only {p.endpoint} off"))
+
+        await eventually(is_closed_without_alarm, within=30, retry_on=AssertionError, message=suite.logs)
+
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
+        assert await is_read_only(a)
+        await p.start("--read-only=ON")
+        await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
+        await operator.run("switchover shop --to {b}")
+        assert [await is_read_only(server) for server in fleet] == [True, True, True]
+
+        await operator.run("read-only {b} off")
+        await insert(b, 2)
+
+        async def have_replicated() -> bool:
+            return [await rows(server) for server in fleet] == [[1, 2]] * 3
+
+        await eventually(have_replicated, within=20, message=suite.logs)

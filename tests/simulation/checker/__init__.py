@@ -168,6 +168,8 @@ class Checker:
         if (server := self.truth.server_named(command.target)) is None:
             return
         cluster = self.cluster_of(server)
+        if self._switches_primary(command, server):
+            self.orders.before_switch_of_primary(closes=command.values["value"] == "on")
         if command.name == "acknowledge" and command.values["rewind"] and server is cluster.published:
             cluster.accept(cluster.writes.keys() - server.data.rows)
         elif command.name in ("relocate", "replication reset", "replication stop", "read-only"):
@@ -178,7 +180,9 @@ class Checker:
         if exit_code is not Exit.OK or (server := self.truth.server_named(command.target)) is None:
             return
         cluster = self.cluster_of(server)
-        if command.name == "forget":
+        if self._switches_primary(command, server):
+            self.orders.after_switch_of_primary(closes=command.values["value"] == "on")
+        elif command.name == "forget":
             cluster.forgotten |= {server} if server.is_gone else set()
             cluster.accept(
                 server.data.rows.difference(*(other.data.rows for other in cluster.members if other is not server))
@@ -187,6 +191,14 @@ class Checker:
             self.statements.judge_drained(command.target)
         elif command.name in ("rejoin", "rebuild"):
             cluster.touched.discard(server)
+
+    def _switches_primary(self, command: Command, server: Server) -> bool:
+        """Return whether a command closes or opens the first cluster. Beside another writer, `on` does neither."""
+        cluster = self._clusters[0]
+        if command.name != "read-only" or not command.changes_something or server is not cluster.published:
+            return False
+        tops = (member for member in cluster.members if member is not server and member.data.channel is None)
+        return command.values["value"] == "off" or not any(top.runs and top.admits(Account.APPLICATION) for top in tops)
 
     def on_promoted_by_hand(self, server: Server) -> None:
         """Record that a person has made a server writable. That promotes it only while the primary takes no writes."""
@@ -236,6 +248,8 @@ class Checker:
         if recovery.kind is RecoveryKind.REBUILD and operation == op.SetReadOnly(True, administrators=False):
             self._copied.add(server)
         self._gates.before_operation(cluster, server, recovery)
+        if operation.enables_writes and self.orders.is_surely_closed and cluster is self._clusters[0]:
+            self.violate(Violation.POLICY_IGNORED, f"{server} is made writable, although writes are closed")
         if operation.enables_writes and server.variables.read_only:
             self.observe()
             is_new = server is not cluster.published and server not in self._promotions.unpublished

@@ -164,6 +164,8 @@ class Liveness:
 
     def _writes_owed(self, cluster: Cluster, primary: Server) -> _Debt | None:
         truth = self._truth
+        if truth.orders.may_be_closed:
+            return None
         if len(truth.orders.policies) > 1 or truth.orders.may_be_hands_off or truth.leader is None:
             return None
         if primary is not cluster.rightful or self._has_rival(cluster) or truth.orders.may_be_drained(str(primary.key)):

@@ -68,6 +68,7 @@ class Orders:
         acknowledged_s: When an acknowledgement of recoveries was last sent.
         surely_acknowledged_s: When the last one that has succeeded was sent.
         accepted_successor: The target of a command with `--accept-loss`, until it fails or a primary is published.
+        may_be_closed, is_surely_closed: Whether `read-only on` for the only writer is in force.
     """
 
     world: World
@@ -76,6 +77,8 @@ class Orders:
     surely_acknowledged_s: float = 0.0
     accepted_successor: str = ""
     has_accepted_import: bool = False
+    may_be_closed: bool = False
+    is_surely_closed: bool = False
     _sure_s: dict[tuple[str, str], float] = field(default_factory=dict)
     """Each switch that may be on, by its kind and its server; since when it surely is."""
 
@@ -109,6 +112,15 @@ class Orders:
                 self._sure_s.pop(key, None)
         if command.values.get("accept_loss") and exit_code in (Exit.REFUSED, *_NOT_STORED):
             self.accepted_successor = ""
+
+    def before_switch_of_primary(self, *, closes: bool) -> None:
+        """Record that `read-only` begins for the primary: `on` while it is the only writer, or `off`."""
+        self.may_be_closed |= closes
+        self.is_surely_closed &= closes
+
+    def after_switch_of_primary(self, *, closes: bool) -> None:
+        """Record that such a command has succeeded."""
+        self.is_surely_closed = self.may_be_closed = closes and self.may_be_closed
 
     def _forget_policies_before(self, policy: Policy) -> None:
         place = next((place for place, other in enumerate(self.policies) if other is policy), 0)

@@ -115,7 +115,7 @@ class Statements:
             self._judge_loss(cluster, promotion)
             self._judge_unknown_loss(cluster, promotion, recovery)
             self._judge_client_drain(cluster, recovery)
-            if recovery.state is RecoveryState.SUCCEEDED:
+            if recovery.state is RecoveryState.SUCCEEDED and not truth.orders.may_be_closed:
                 truth.world.spawn(self._judge_success(cluster, recovery))
         former = truth.world.server_at(recovery.failed)
         if recovery.extra is not None and recovery.extra.never_acknowledged and former is not None:
@@ -212,7 +212,7 @@ class Statements:
         verdicts = {node: health_on(node, cluster) for node in truth.nodes}
         is_healthy = {node: health.verdict == health_pb2.VERDICT_HEALTHY for node, health in verdicts.items()}
         is_judged = any(is_healthy.values()) and not truth.orders.may_be_hands_off and not truth.orders.has_drains
-        defect = next(cluster.defects(), "") if is_judged else ""
+        defect = next(cluster.defects(), "") if is_judged and not truth.orders.may_be_closed else ""
         is_closed = primary is None or not primary.runs or not primary.admits(Account.APPLICATION)
         is_failing = is_closed or (primary is not None and has_waiting_write(primary))
         for node, health in verdicts.items():

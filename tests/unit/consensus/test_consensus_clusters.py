@@ -9,6 +9,7 @@ from services.consensus.core.state.clusters import MAX_FORGOTTEN, MAX_OTHER_EFFE
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     CloseRecovery,
+    Closure,
     ClusterMember,
     Command,
     EffectKind,
@@ -228,3 +229,16 @@ def test_a_merged_cluster_leads_to_the_primary_that_it_follows() -> None:
     assert former_entry is not None
     assert group.machine.find_primary("c2") == group.machine.find_primary("dr") == entry
     assert entry.log_index > former_entry.log_index
+
+
+def test_closure_moves_with_the_role_of_the_primary_and_its_end_owes_writes() -> None:
+    group, closure = Group(member("a", Role.REPLICA)), Closure("ann", "moved", 1_000)
+    group.apply(RegisterRecovery("r1", TOKEN, "c1", "p:3306", b"", 0, closure=closure))
+    group.apply(CloseRecovery("r1", TOKEN, b"", successful=False))
+    group.publish("a")
+    record = group.machine.clusters.get("c1")
+    assert (record.primary_uuid, record.closure, record.restored().closure) == ("a", closure, None)
+
+    group.apply(RegisterRecovery("r2", TOKEN, "c1", "a:3306", b"", 0, closure=None))
+    record = group.machine.clusters.get("c1")
+    assert (record.closure, [known.server_uuid for known in record.members if known.owes_writes]) == (None, ["a"])

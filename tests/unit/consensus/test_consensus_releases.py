@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "07e318bef6ae84b6943289f59305b4dd"
+DIGEST = "f10bd210c7cfbf8e8b0201f5073e0534"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

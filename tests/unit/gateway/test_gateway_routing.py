@@ -119,6 +119,21 @@ async def test_alias_stays_with_its_cluster_when_a_server_claims_it() -> None:
         assert (await found("shop"), await found("c1")) == (b"db2:3306\n", b"db2:3306\n")
 
 
+async def test_closed_primary_gets_no_writes_until_it_is_opened() -> None:
+    async with gateway() as (port, directory, _):
+
+        async def answer() -> bytes:
+            return (await fetch(port, "/primary/shop")).body
+
+        closed = primary("db1", 1)
+        closed.writes_closed = True
+        directory.news.put_nowait(primary_pb2.WatchPrimariesResponse(changed=[closed]))
+        await eventually(lambda: _is(answer(), b"writes to shop are closed\n"), within=10)
+        assert (await fetch(port, "/primary/shop?instance=db1:3306")).status == 503
+        directory.publish("db1", 1)
+        await eventually(lambda: _is(answer(), b"db1:3306\n"), within=10)
+
+
 async def test_the_name_of_a_standby_leads_to_the_primary_that_it_follows() -> None:
     async with gateway() as (port, directory, _):
 

@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.cluster import decide
 from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, ReplacedPrimary
+from services.recovery.core.cluster.record import Closure, ClusterRecord, MemberRecord, Pause, ReplacedPrimary
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
@@ -266,6 +266,36 @@ def test_primary_that_takes_writes_is_owed_none() -> None:
     assert [member.owes_writes for member in decided(UP, A, record=OWED).notes] == [False]
 
 
+CLOSED = {
+    "read-only": ((READ_ONLY, A), Role.REPLICA, None),
+    "writable": ((UP, A), Role.REPLICA, (Row.WRITES_CLOSED, FENCE, "p")),
+    "restarts writable": ((replace(UP, **RESTARTED), A), Role.REPLICA, (Row.WRITES_CLOSED, FENCE, "p")),
+    "restarts read-only": ((replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, None),
+    "has lost its tail": (
+        (replace(READ_ONLY, **RESTARTED), replica("a", 101)), Role.REPLICA,
+        (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
+    ),
+    "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
+    "replica is left behind": ((READ_ONLY, DETACHED), Role.LEFT, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
+}  # fmt: skip
+
+
+def decided_while_closed(*servers: Instance, role: Role = Role.REPLICA) -> Decision:
+    record = record_of(UP, *servers[2:], **{role.value: A})
+    return decided(*servers, record=replace(record, closure=Closure("ann", "moved", NOW)))
+
+
+@pytest.mark.parametrize(("servers", "role", "expected"), CLOSED.values(), ids=CLOSED)
+def test_procedure_while_writes_are_closed(servers: tuple[Instance, ...], role: Role, expected: object) -> None:
+    decision = decided_while_closed(*servers, role=role)
+    assert (started(decision), decision.waits) == (expected, [])
+
+
+def test_closed_primary_is_confirmed_after_a_restart_and_then_settled() -> None:
+    assert [note.process for note in decided_while_closed(replace(READ_ONLY, **RESTARTED), A).notes] == [PROCESS + 60]
+    assert decided_while_closed(READ_ONLY, A).is_settled
+
+
 def test_no_replica_is_promoted_beside_a_silent_claim() -> None:
     decision = decided(DEAD, replace(BY_HAND, reading=UNREADABLE), ORPHAN, role=Role.CLAIMED, findings=(FINDING,))
     assert decision.procedure is None
@@ -441,6 +471,7 @@ def test_every_row_is_matched_by_a_case() -> None:
         *(decided(*servers, role=role) for servers, role, _ in (*PROCEDURES.values(), *NOTES.values())),
         *(decided(*servers, **more) for servers, more, _ in PUBLICATIONS.values()),
         *(decided(*servers, **more) for servers, more, _, _ in BY_RECORD_OR_POLICY.values()),
+        *(decided_while_closed(*servers, role=role) for servers, role, _ in CLOSED.values()),
     ]
     assert {row for decision in decisions for row in decision.rows} == set(Row)
 

@@ -419,6 +419,7 @@ CLUSTER = Cluster(
             server_uuid="a",
         ),
     ),
+    writes_closed=True,
 )
 
 

@@ -190,7 +190,9 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
 def _overtaken_write(replica: Instance, view: ClusterView) -> str:
     """Return the last write to a MariaDB replica, which its position hides once it has applied a later transaction."""
     primary = view.primary
-    if primary is None or not primary.leads or primary.sources or replica.group or len(view.sources[replica.key]) != 1:
+    if primary is None or not view.is_in_place(primary) or primary.sources:
+        return ""
+    if replica.group or len(view.sources[replica.key]) != 1:
         return ""
     try:
         return written_as_replica(replica, primary)

@@ -73,6 +73,8 @@ def _answer(instance: Instance, name: str = "it") -> str:
 def no_writer(view: ClusterView) -> Iterator[Seen]:
     """Report a cluster without a writable primary, unless it never had one, such as a new single server."""
     context = view.context.judged
+    if view.cluster.writes_closed and view.writers:
+        return  # No commit is expected.
     if any(instance.leads and not _commits_wait(instance, view) for instance in view.in_order()):
         return
     if any(instance.reading.outdated for instance in view.in_order()):
@@ -349,7 +351,7 @@ def _is_working_source(source: Instance, view: ClusterView) -> bool:
     """Return whether a source is the writable primary, or replicates in a cluster that has one."""
     primary = view.active_primary
     is_intermediate = source.reading.last_check_valid and source.replicating
-    return primary is not None and primary.leads and (source is primary or is_intermediate)
+    return primary is not None and view.is_in_place(primary) and (source is primary or is_intermediate)
 
 
 def _cannot_serve(source: Instance, replica: Instance) -> bool:
@@ -406,7 +408,7 @@ def not_applying(view: ClusterView) -> Iterator[Seen]:
 def stranded(view: ClusterView) -> Iterator[Seen]:
     """Yield the replicas whose chain of sources does not reach the primary, unless their own threads are the cause."""
     primary = view.primary
-    if primary is None or not primary.leads:
+    if primary is None or not view.is_in_place(primary):
         return
     cut_off: list[tuple[Instance, Ancestry]] = []
     for instance in view.in_order():
@@ -490,7 +492,7 @@ def _span(span: timedelta) -> str:
 def unprotected(view: ClusterView) -> Iterator[Seen]:
     """Report a primary without a promotable replica; a single server without replicas is assumed to be intended."""
     for primary in view.in_order():
-        if not primary.leads or primary.key != view.cluster.primary or len(view.instances) < 2:
+        if not view.is_in_place(primary) or primary.key != view.cluster.primary or len(view.instances) < 2:
             continue
         if primary.group is not None:
             online = sum(member.state is GroupMemberState.ONLINE for member in primary.group.members)
@@ -510,7 +512,7 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
 
 def _read_only_without_source(view: ClusterView) -> Iterator[Instance]:
     """Yield the servers beside a working primary that respond, accept no writes and have no source."""
-    if view.active_primary is None or not view.active_primary.leads:
+    if view.active_primary is None or not view.is_in_place(view.active_primary):
         return
     for instance in view.in_order():
         if instance.key == view.cluster.primary or view.sources[instance.key] or instance.leads:

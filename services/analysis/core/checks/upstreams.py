@@ -82,7 +82,7 @@ def _without_binary_log(primary: Instance, channel: ReplicationChannel, view: Cl
 def not_running(view: ClusterView) -> Iterator[Seen]:
     """Report the accepted upstreams from which a working primary does not import, or only late."""
     primary = view.active_primary
-    if primary is None or not primary.leads:
+    if primary is None or not view.is_in_place(primary):
         return
     for upstream in view.cluster.upstreams:
         if upstream.state is not UpstreamState.ACCEPTED:

@@ -14,7 +14,15 @@ import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from services.consensus.core.state.commands import ClusterMember, EffectKind, Pause, Role, StepWrite, UpdateCluster
+from services.consensus.core.state.commands import (
+    Closure,
+    ClusterMember,
+    EffectKind,
+    Pause,
+    Role,
+    StepWrite,
+    UpdateCluster,
+)
 from services.consensus.core.state.rows import CLUSTERS, Change, ChangeIndex, Row, RowsOf, put
 
 MAX_FORGOTTEN: Final = 100
@@ -72,6 +80,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         upstreams: Each a serialized `Upstream`, which only recovery and discovery interpret.
         planned_work: A serialized `PlannedWork`, which no rule of consensus reads.
         merged_into: The cluster that has taken its members as a standby, until it is published again; empty = none.
+        closure: None = its writes are open. A new primary does not end it.
     """
 
     cluster_id: str
@@ -85,6 +94,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     planned_work: bytes = b""
     effects: tuple[ServerEffect, ...] = ()
     merged_into: str = ""
+    closure: Closure | None = None
 
     @property
     def primary_uuid(self) -> str:
@@ -108,7 +118,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
             for member in self.members
             if member.role in _KEPT_BY_RESTORE or member.subcluster  # No reading shows that a server is a standby.
         )
-        return replace(self, members=members, drain=None)
+        return replace(self, members=members, drain=None, closure=None)  # An outdated closure would stop applications.
 
 
 class ClusterRecords:
@@ -169,6 +179,15 @@ class ClusterRecords:
             return ()
         drain = Drain(index, now_ms + length_ms, length_ms) if length_ms else None
         return self._store(index, replace(self._records[cluster_id], drain=drain))
+
+    def set_closure(self, index: int, cluster_id: str, closure: Closure | None) -> tuple[Change, ...]:
+        """Close the writes of a cluster that has members, or open them with None; its primary is then owed them."""
+        record = self.get(cluster_id)
+        members = tuple(
+            replace(member, owes_writes=closure is None) if member.role is Role.PRIMARY else member
+            for member in record.members
+        )
+        return self._store(index, replace(record, members=members, closure=closure)) if members else ()
 
     def end_back_off(self, index: int, cluster_id: str, endpoint: str) -> tuple[Change, ...]:
         """Let automatic procedures for the member at an endpoint start again at once."""
@@ -268,7 +287,7 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
     members = tuple(member for member in record.members if member.server_uuid not in server_uuids)
     partner = "" if record.partner in server_uuids else record.partner
     record = replace(record, members=members, partner=partner)
-    return record if members else replace(record, upstreams=(), planned_work=b"", effects=())
+    return record if members else replace(record, upstreams=(), planned_work=b"", effects=(), closure=None)
 
 
 def _after_publication(member: ClusterMember) -> ClusterMember:

@@ -224,6 +224,14 @@ class Pause(Struct, frozen=True, array_like=True):
     end_ms: int | None = None
 
 
+class Closure(Struct, frozen=True, array_like=True):
+    """An operator has closed the writes of a cluster; fields as in `cluster.proto`."""
+
+    owner: str
+    reason: str
+    begin_ms: int
+
+
 class UpdateCluster(LogCommand, frozen=True):
     """Change the record of a cluster; fields as in `UpdateClusterRequest`, unset = unchanged."""
 
@@ -249,6 +257,7 @@ class RegisterRecovery(LogCommand, frozen=True):
         policy_revision: Revision of the policies that the caller has checked; 0 = not checked.
         expected_epoch: Epoch that the cluster must have; None = not checked.
         expected_version: Version that the record of the cluster must have; None = not checked.
+        closure: Closes the writes of the cluster; None opens them; unset = unchanged.
     """
 
     recovery_id: str
@@ -263,6 +272,7 @@ class RegisterRecovery(LogCommand, frozen=True):
     expected_epoch: int | None = None
     expected_version: int | None = None
     notes: tuple[ClusterMember, ...] = ()
+    closure: Closure | UnsetType | None = UNSET
 
 
 class AdoptRecovery(LogCommand, frozen=True):

@@ -115,7 +115,7 @@ class PrimaryDirectory:
         return tuple(sorted(self._primaries.values(), key=lambda primary: (primary.alias, primary.cluster_id)))
 
     def note_change(self, cluster_id: str, index: int) -> None:
-        """Record that the name, the drain or the subclusters of a cluster have changed in the reported entry."""
+        """Record that the name, drain, closure or subclusters of a cluster have changed in the reported entry."""
         if cluster_id in self._primaries:
             self._changes.note(cluster_id, index)
 

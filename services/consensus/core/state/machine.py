@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from services.consensus.core.errors import Paused
@@ -290,6 +290,9 @@ class Machine:
             changes += self.clusters.note(index, recovery.cluster_id, command.notes)
             if not isinstance(command, CloseRecovery):
                 changes += self.clusters.note_effects(index, now_ms, recovery.cluster_id, command.steps)
+            if isinstance(command, RegisterRecovery) and command.closure is not UNSET:
+                changes += self.clusters.set_closure(index, recovery.cluster_id, command.closure)
+                self.directory.note_change(recovery.cluster_id, index)
             if command.notes and self.clusters.get(recovery.cluster_id).subclusters:  # It may have a new member.
                 self.directory.note_change(recovery.cluster_id, index)
             if not recovery.is_open:

@@ -183,6 +183,33 @@ class Cluster:
     def is_paused(self, now: datetime) -> bool:
         return self.record is not None and self.record.is_paused(now)
 
+    # What is expected of the primary.
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether an operator has closed its writes, so that the primary is meant to be read-only."""
+        return self.record is not None and self.record.closure is not None
+
+    def is_serving(self, server: Instance) -> bool:
+        """Return whether a server is writable, or is the primary of a closed cluster and responds.
+
+        A closed primary that has restarted may have lost data, so it counts only when the record has confirmed it.
+        """
+        primary = self.primary if self.is_closed else None
+        is_confirmed = (
+            primary is not None and primary.key == server.key and not (primary.has_restarted or primary.is_absent)
+        )
+        return server.writable or (is_confirmed and server.reading.last_check_valid)
+
+    def is_in_place(self, server: Instance) -> bool:
+        """Return whether a server is serving as a primary, so that others may be attached to it and configured."""
+        return self.is_serving(server) and server.is_top
+
+    @property
+    def is_led(self) -> bool:
+        """Whether the primary is in place, by a reading that counts."""
+        return self.primary is not None and self.primary.reading is not None and self.is_in_place(self.primary.reading)
+
     # Standbys, and servers that are never promoted.
 
     @cached_property

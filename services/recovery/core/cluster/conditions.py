@@ -278,14 +278,23 @@ def needs_manual_promotion(primary: Member, known: DecisionInput) -> bool:
 
 
 def needs_reopening(primary: Member, known: DecisionInput) -> bool:
-    """It is read-only or partly fenced, or a restart has restored its channel from a former primary."""
+    """It is read-only or partly fenced while writes are open, or a restart or a switchover has left it a channel."""
     assert primary.reading is not None
-    return primary.is_read_only or primary.reading.is_partly_fenced or has_restored_channel(primary, known)
+    is_blocked = not known.cluster.is_closed and (primary.is_read_only or primary.reading.is_partly_fenced)
+    has_idle_channel = bool(primary.sources) and not primary.replicates
+    is_demoted = primary.is_read_only and primary.record.owes_writes and has_idle_channel
+    return is_blocked or is_demoted or has_restored_channel(primary, known)
 
 
-def is_open(primary: Member, known: DecisionInput) -> bool:
-    """It is writable, and needs no reopening."""
-    return is_writable(primary, known) and not needs_reopening(primary, known)
+def is_closed(_: Member, known: DecisionInput) -> bool:
+    """An operator has closed the writes of its cluster."""
+    return known.cluster.is_closed
+
+
+def is_ready(primary: Member, known: DecisionInput) -> bool:
+    """It is writable, or read-only if writes are closed, and needs no reopening."""
+    is_as_intended = primary.is_read_only if known.cluster.is_closed else is_writable(primary, known)
+    return is_as_intended and not needs_reopening(primary, known)
 
 
 def has_restored_channel(primary: Member, known: DecisionInput) -> bool:
@@ -299,7 +308,7 @@ def has_restored_channel(primary: Member, known: DecisionInput) -> bool:
 
 
 def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
-    """A failover or switchover has blocked its writes, promoted no other server, and could not roll back."""
+    """An operator has opened the cluster, or a recovery has blocked its writes and could not roll back."""
     return primary.record.owes_writes
 
 

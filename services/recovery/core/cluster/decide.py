@@ -90,9 +90,9 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.STRANDED, REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),
     Rule(Row.REPLICA_CONFIRMED, REPLICAS, RESPONDS, [], do.confirm),
-    Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_open], do.confirm),
-    Rule(Row.RESTART_CONFIRMED, PRIMARY, RESTARTED, [it.is_open, it.is_uncontested, it.has_kept_all], do.confirm),
-    Rule(Row.RECORD_OUTDATED, PRIMARY, SAME, [it.has_outdated_record, it.is_open], do.confirm),
+    Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
+    Rule(Row.RESTART_CONFIRMED, PRIMARY, RESTARTED, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
+    Rule(Row.RECORD_OUTDATED, PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
 )
 """What the record learns from the readings. The tables below see these changes."""
 
@@ -116,11 +116,12 @@ OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.LOST_DATA, PRIMARY, RESTARTED, [it.is_behind_member], do.fail_over),
     Rule(Row.SILENT_REPLICA, PRIMARY, LOST_DATA, [it.may_be_behind_silent_replica], do.advise_start),
     Rule(Row.FAILED, PRIMARY, ANY, [it.has_failed], do.follow_findings),
+    Rule(Row.WRITES_CLOSED, PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
     Rule(Row.RESTARTED, PRIMARY, RESTARTED, [it.needs_reopening], do.reopen),
     Rule(Row.WRITES_OWED, PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
     Rule(Row.REPORTED, PRIMARY, ANY, [it.has_findings], do.follow_findings),
 )
-"""The cluster has a primary that takes writes, and has all its data."""
+"""The cluster has a primary with all its data, which takes writes unless an operator has closed them."""
 
 REPAIRS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.RETURNED, DEPOSED, RESPONDS, [it.is_read_only, it.may_rejoin, it.can_rejoin_now], do.rejoin),
@@ -132,7 +133,7 @@ REPAIRS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.NEEDS_REBUILD, UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
     Rule(Row.REINSTALLED, REPLACED, OTHER_SERVER, [it.was_primary, it.is_reinstalled], do.advise_rebuild),
 )
-"""Members return below the primary. This applies only while the primary is writable, and no member is `claimed`."""
+"""Members return below the primary. This applies only while the primary is in place, and no member is `claimed`."""
 
 
 def decide(stored: DecisionInput) -> Decision:
@@ -199,7 +200,7 @@ def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
     cluster, primary = known.cluster, known.primary
     yield from _calls_of(WRITERS, cluster.others, known)
     yield from _calls_of(OF_PRIMARY, [primary], known)
-    if not primary.leads or cluster.with_role(Role.CLAIMED):
+    if not cluster.is_led or cluster.with_role(Role.CLAIMED):
         return
     yield from upstream_calls(known)
     repairs = list(_calls_of(REPAIRS, cluster.others, known))
@@ -220,7 +221,7 @@ def _calls_of(table: Sequence[Rule[Call]], members: Iterable[Member], known: Dec
 def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]) -> Iterator[MemberRecord]:
     """Yield the record of each member, without its back-off if it responds and no longer needs that procedure."""
     needed = {(call.server, call.kind) for call in calls if isinstance(call, Action)}
-    is_judged = known.primary.leads  # Otherwise most rows call for nothing.
+    is_judged = known.cluster.is_led  # Otherwise most rows call for nothing.
     for member in known.cluster.members:
         kind = member.record.failed_kind
         is_idle = kind is not None and is_judged and member.reading is not None and (member.key, kind) not in needed
@@ -230,5 +231,5 @@ def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]
 def _is_whole(cluster: Cluster) -> bool:
     """Return whether all members are in their roles, and no reading is awaited."""
     primary = cluster.primary
-    is_led = primary is not None and primary.leads and not primary.has_restarted
+    is_led = primary is not None and cluster.is_led and not primary.has_restarted
     return is_led and not cluster.awaits_reading and all(member.role is Role.REPLICA for member in cluster.others)

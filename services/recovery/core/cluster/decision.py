@@ -68,6 +68,7 @@ class Row(enum.Enum):
     LOST_DATA = enum.auto()
     SILENT_REPLICA = enum.auto()
     FAILED = enum.auto()
+    WRITES_CLOSED = enum.auto()
     RESTARTED = enum.auto()
     WRITES_OWED = enum.auto()
     REPORTED = enum.auto()

@@ -71,7 +71,7 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
     if writer is None or writer.server_uuid == record.server_uuid:
         is_writable = writer is not None or any(server.takes_writes for server in servers)
         state = "stays the primary" if is_writable else "stays the primary, but takes no writes"
-        declaration = Declaration((f"{record.endpoint} {state}",))
+        declaration = Declaration((f"{record.endpoint} {state}", *_closure_effects(record, record.endpoint)))
     else:
         declaration = _succession(record, servers, writer)
 
@@ -124,7 +124,8 @@ def _confirmation(record: ClusterRecord, servers: Sequence[Instance], primary: I
                 abandoned[member.endpoint] = ""
     notes = tuple(replace(member.without_back_off(), role=Role.DEPOSED) for member in contenders)
     effects = [*(f"{member.endpoint} is made read-only" for member in contenders), f"{primary.key} stays the primary"]
-    if not primary.writable:
+    effects += _closure_effects(record, primary.key)
+    if not primary.writable and record.closure is None:
         effects.append(f"unless it has restarted, it stays read-only until `primacy read-only {primary.key} off`")
     return Declaration(tuple(effects), RecordUpdate(notes=notes), abandoned=abandoned)
 
@@ -152,9 +153,15 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
         if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)):
             abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(extra or "")
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
-    if not successor.writable:
+    if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy read-only {successor.key} off`")
-    return Declaration(tuple(effects), primary=successor, abandoned=abandoned)
+    return Declaration((*effects, *_closure_effects(record, successor.key)), primary=successor, abandoned=abandoned)
+
+
+def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, ...]:
+    if record.closure is None:
+        return ()
+    return (f"{record.closure}, so {primary} is kept read-only until `primacy read-only {primary} off`",)
 
 
 def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:

@@ -25,6 +25,7 @@ _REASONS: Final = {
     Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
     Row.NOT_COMPARED: "it has the role `{role}`",
     Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
+    Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
     Row.OTHER_WRITER: "another server has the address of the primary",
     Row.OTHER_SERVER: "another server has the address of the primary",
 }
@@ -93,10 +94,10 @@ def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Actio
 
 
 def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Remove a channel that it should not have, and make it writable."""
+    """Remove a channel that it should not have, and make it writable unless writes are closed."""
     if not primary.has_restarted:
         yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "a recovery has left it read-only")
-    elif primary.takes_writes and primary.reading is not None and primary.reading.channels:
+    elif (primary.takes_writes or known.cluster.is_closed) and primary.reading is not None and primary.reading.channels:
         reason = "it has restarted with the channel from its predecessor"
         yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
     else:

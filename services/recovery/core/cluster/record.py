@@ -30,7 +30,8 @@ class MemberRecord:
         errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
             member becomes the primary or a replica.
         subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
-        owes_writes: Of the primary: a recovery has blocked its writes, and has neither replaced it nor rolled back.
+        owes_writes: Of the primary: an operator has opened the cluster, or a recovery has blocked its writes and has
+            neither replaced it nor rolled back.
     """
 
     server_uuid: str
@@ -81,6 +82,18 @@ class Pause:
 
 
 @dataclass(frozen=True, slots=True)
+class Closure:
+    """An operator has closed the writes of a cluster: its primary stays read-only, whichever server that is."""
+
+    owner: str
+    reason: str
+    begin_time: datetime
+
+    def __str__(self) -> str:
+        return f"writes are closed by {self.owner}" + (f" ({self.reason})" if self.reason else "")
+
+
+@dataclass(frozen=True, slots=True)
 class ReplacedPrimary:
     """A server that used to be the primary of a cluster."""
 
@@ -108,6 +121,7 @@ class ClusterRecord:
         partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
         forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
         merged_into: The cluster of which this one has become a standby; empty = none.
+        closure: None = its writes are open.
     """
 
     cluster_id: str
@@ -129,6 +143,7 @@ class ClusterRecord:
     planned_work: PlannedWork = field(default_factory=PlannedWork)
     effects: tuple[ServerEffect, ...] = ()
     merged_into: str = ""
+    closure: Closure | None = None
 
     def member(self, server_uuid: str) -> MemberRecord | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)

@@ -24,7 +24,7 @@ def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:
     if record is None or primary.reading is None or not (record.upstreams or primary.reading.upstreams):
         return None
     upstreams = {upstream.channel.name: upstream for upstream in record.upstreams}
-    is_working = primary.leads and not primary.has_restarted  # A restart or a fence stops threads, too.
+    is_working = known.cluster.is_led and not primary.has_restarted  # A restart or a fence stops threads, too.
     for channel in primary.reading.upstreams:
         upstream = upstreams.get(channel.name)
         if upstream is None or upstream.state is UpstreamState.FOUND:

@@ -104,9 +104,10 @@ class _Model:
     def __init__(self, situation: Situation, *, hangs: bool) -> None:
         self._hangs = hangs
         self._situation = situation
-        self.crashes = (
-            situation.kind.counts_as_promotion and situation.primary.takes_writes and not situation.primary.stalled
-        )
+        cluster, primary = situation.cluster, situation.primary
+        # Beside a contender, a closed primary is really replaced while it runs.
+        is_alive = primary.takes_writes or (cluster.is_serving(primary) and not cluster.contenders)
+        self.crashes = situation.kind.counts_as_promotion and is_alive and not primary.stalled
         self.changed = {server.key: server for server in _at_one_moment(situation, crashes=self.crashes)}
 
     def server(self, key: InstanceKey) -> Instance:
@@ -132,7 +133,7 @@ def _at_one_moment(situation: Situation, *, crashes: bool) -> Iterator[Instance]
     """
     primary, has = situation.primary, executed(situation.primary)
     is_replaced = situation.kind.begins_with_freeze or situation.kind is RecoveryKind.SWITCHOVER
-    if not is_replaced or not primary.takes_writes or has is None:
+    if not is_replaced or not (crashes or primary.takes_writes) or has is None:
         return
     if not crashes:
         yield replace(

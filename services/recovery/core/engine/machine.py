@@ -43,6 +43,7 @@ from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, Side
 from services.recovery.core.procedures.standby import move_for_standby
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.procedures.upstream import reconcile_upstreams
+from services.recovery.core.safety.closed_writes import why_closed
 from services.recovery.core.safety.durability import remembered_channel
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
@@ -257,7 +258,7 @@ class RecoveryMachine:
         run = self.run
         if step.instance is None:
             return []
-        if not step.enables_writes and not everything:
+        if not self._establishes_primary(step) and not everything:
             server, read_time = run.server(step.instance), run.read_times.get(step.instance)
             if step.discards_relay_log(server):
                 return [] if read_time else [server]
@@ -282,7 +283,7 @@ class RecoveryMachine:
     def objection(self, step: Step) -> GuardResult | None:
         """Return the result of a step that would break an invariant; None: it may be executed."""
         if step.instance is None or not (
-            step.enables_writes or step.discards_relay_log(self.run.server(step.instance))
+            self._establishes_primary(step) or step.discards_relay_log(self.run.server(step.instance))
         ):
             return None
         if not command_class(step).is_guarded:
@@ -294,8 +295,11 @@ class RecoveryMachine:
             if problem := why_only_copy(server, source, (*situation.servers, self.run.server(source))):
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
+        if step.enables_writes and (problem := why_closed(situation.cluster, recovery)):
+            return GuardResult.of(step, PlanRefusal.NOT_ENABLED, problem)
+
         # A promotion that a former leader has carried out is only completed.
-        if not step.enables_writes or self.run.was_promoted(server):
+        if not self._establishes_primary(step) or self.run.was_promoted(server):
             return None
         writers = possible_writers(situation, besides=server.key)
         if problem := why_never_writable(server) or why_second_writer(writers):
@@ -309,6 +313,10 @@ class RecoveryMachine:
             return GuardResult.of(step, PlanRefusal.VETO, f"{server.key} {silent}" if silent else problem)
         self.run.update(waivers=tuple(map(str, writers)))
         return None
+
+    def _establishes_primary(self, step: Step) -> bool:
+        """Return whether a step enables writes, or is a promotion that would if they were open."""
+        return step.enables_writes or (self.run.cluster.is_closed and command_class(step).promotes)
 
     # From the procedure to commands.
 
@@ -397,6 +405,7 @@ class RecoveryMachine:
             apply_timeout=run.apply_timeout,
             remembered_channel=remembered_channel(run.cluster.remembered),
             hook_calls=self._side_effects.calls,
+            writes_closed=run.cluster.is_closed,
         )
 
     def _start(self, command: Command) -> Command:

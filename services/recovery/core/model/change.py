@@ -108,6 +108,7 @@ class ChangeRequest:
     nicely: bool = False
     timeout: timedelta = timedelta(seconds=10)
     read_only: bool = True
+    keep_open: bool = False
     delay: timedelta = timedelta()
     gtid_set: str = ""
     force: bool = False
@@ -140,6 +141,7 @@ class ChangePlan:
     notes: tuple[str, ...] = ()
     owner: str = ""
     reason: str = ""
+    closes_writes: bool | None = None
 
     @property
     def lanes(self) -> tuple[tuple[Step, ...], ...]:

@@ -543,7 +543,7 @@ def why_not_forced(situation: Situation) -> Obstacle | None:
         return obstacle
     if situation.target is None:
         return PlanRefusal.SUCCESSOR_NOT_INDICATED, "name the replica to promote"
-    if situation.primary.read_only:
+    if situation.primary.read_only and not situation.cluster.is_closed:
         return PlanRefusal.PRIMARY_READ_ONLY, f"{situation.failed} is already read-only"
     return None
 

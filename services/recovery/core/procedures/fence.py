@@ -12,23 +12,26 @@ from services.recovery.core.steps.command import Command, GuardResult, StepResul
 from services.recovery.core.steps.fence import FenceResult, fence_step
 from services.recovery.core.steps.operations import SetReadOnly, dialect_of
 from services.recovery.core.steps.verify import verify_step
+from services.shared.topology.role import Role
 
 
 def fence_former_primary(run: Run) -> Procedure[None]:
     """Make a server read-only, and record the transactions that only it has if a primary can be compared with it."""
-    if not (yield from _make_replica_read_only(run)):
+    if not (yield from _set_read_only(run)):
         yield from fence(run) if run.recovery.successor is None else fence_and_compare(run)
     run.end(RecoveryState.SUCCEEDED)
 
 
-def _make_replica_read_only(run: Run) -> Procedure[bool]:
-    """Set only `read_only` on a MariaDB replica that has started writable; return whether that was enough.
+def _set_read_only(run: Run) -> Procedure[bool]:
+    """Set only `read_only` on a writable MariaDB replica or closed primary; return whether that was enough.
 
-    Its fence would stay in force while it replicates, and refuse even the temporary tables of readers.
+    These servers stay in service. A fence of MariaDB would refuse even the temporary tables of readers, and one of
+    MySQL disables semi-sync.
     """
     server = run.old_primary
     is_replica = bool(server.sources) and server.key not in run.situation().cluster.replaced
-    if not (is_replica and server.writable and dialect_of(server).mariadb):
+    is_closed_primary = run.cluster.is_closed and run.cluster.role_of(server.key) is Role.PRIMARY
+    if not (server.writable and (is_closed_primary or (is_replica and dialect_of(server).mariadb))):
         return False
     return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
 

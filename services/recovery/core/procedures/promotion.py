@@ -12,6 +12,7 @@ from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import upstream_steps
+from services.recovery.core.safety.closed_writes import keeping_closed
 from services.recovery.core.safety.durability import before_writes, desired, enforced
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.recovery.core.steps import sequences
@@ -91,9 +92,8 @@ def take_choice(run: Run, plan: Plan) -> None:
 def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
-    promote = _with_events(
-        promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.situation()
-    )
+    promote = keeping_closed(promote_step(successor, old_primary, run.recovery.interim), run.cluster)
+    promote = _with_events(promote, successor, old_primary, run.situation())
     protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))
     if not protection and run.policy.loss_rule is not LossRule.LOSSLESS:
         return promote
@@ -110,7 +110,8 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
 
 def _with_events(promote: Step, chosen: Instance, failed: Instance, situation: Situation) -> Step:
     """Return the promotion, with statements that enable the old primary's scheduled events if policy says so."""
-    enabled = enable_events(chosen, failed, situation.servers) if situation.policy.move_events else ()
+    moves_events = situation.policy.move_events and not situation.cluster.is_closed  # Enabling one is a write.
+    enabled = enable_events(chosen, failed, situation.servers) if moves_events else ()
     return replace(promote, operations=(*promote.operations, *enabled)) if enabled else promote
 
 
@@ -163,7 +164,8 @@ def _roll_back(run: Run) -> Procedure[str]:
     recovery = run.recovery
     candidates = map(run.server, sorted(recovery.maybe_promoted))
     in_doubt = [server.key for server in candidates if not (server.reading.last_check_valid and server.read_only)]
-    steps = [step for step in restore_steps(recovery.steps) if step.instance not in in_doubt and _is_ours(run, step)]
+    restores = (keeping_closed(step, run.cluster) for step in restore_steps(recovery.steps))
+    steps = [step for step in restores if step.instance not in in_doubt and _is_ours(run, step)]
     # A promotion that failed half-way may have left its server writable, which would keep the old primary read-only.
     promotions = {
         step.instance for step in recovery.steps if (step.kind, step.state) == (StepKind.PROMOTE, StepState.FAILED)
@@ -245,7 +247,8 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
         VerifyCommand(verify_step(successor), followers=run.servers(_followers(run)), former=former)
     )
     _record_errant(run, verified)
-    if verified.done and run.recovery.kind is RecoveryKind.SWITCHOVER and before_writes(run.situation(), run.successor):
+    must_commit = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.cluster.is_closed
+    if verified.done and must_commit and before_writes(run.situation(), run.successor):
         # A connected replica may still not acknowledge, and no timeout would end that wait.
         commit = step_on(run.successor, StepKind.CONFIGURE, [ReleaseCommits()], purpose="complete an empty commit")
         if not (committed := (yield from execute(commit))).done:
@@ -259,7 +262,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
 def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
     """Return how a promotion has ended. "Succeeded" needs a verification that found every server as intended."""
     recovery = run.recovery
-    if verified.reading is not None and not verified.reading.writable:
+    if verified.reading is not None and not (verified.reading.writable or run.cluster.is_closed):
         return RecoveryState.FAILED, f"{recovery.successor} was promoted, but accepts no writes: {verified.error}"
     if problem := recovery.routing_error:
         return RecoveryState.SUCCEEDED_WITH_LOSSES, "; ".join(filter(None, (verified.error, problem)))
@@ -353,7 +356,8 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
     promote = recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
     current = (promoted.reading if promoted else None) or successor
-    postponed = [*sequences.remove_channels(current)] if current.read_only is False and promote.source is None else []
+    is_promoted = current.read_only is False or run.cluster.is_closed
+    postponed = [*sequences.remove_channels(current)] if is_promoted and promote.source is None else []
     if not isinstance(promoted, PromoteResult) or promoted.events_left:
         postponed += promote.operations_of(EnableEvent)
     if postponed:

@@ -88,7 +88,7 @@ def _clean_up(run: Run, interrupted: Iterable[Step]) -> Procedure[None]:
 def plan_reconcile(situation: Situation) -> Plan:
     """Plan the steps that are possible now; each may make further ones possible."""
     primary = situation.primary
-    if not primary.writable:
+    if not situation.cluster.is_serving(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} is not a writable primary")
     if not situation.cluster.remembered.strict and (obstacle := why_unattainable(situation)):
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
@@ -136,7 +136,7 @@ def _steps(situation: Situation) -> Iterator[Step]:
     if durability is not None:
         yield from (_timers_step(server) for server, _ in replicas)
     has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
-    if has_enough and primary.semi_sync.source_enabled and has_reconnected:
+    if has_enough and primary.semi_sync.source_enabled and has_reconnected and primary.writable:
         yield _step(primary, "release the commits that wait for an acknowledgement", ReleaseCommits())
     for server, goal in goals if durability is not None else ():
         is_reached = goal.source == bool(server.semi_sync.source_enabled)

@@ -74,7 +74,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
     """Return why a server cannot become a replica of the primary now, whatever is in its tables."""
     if silent := silence(server):
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{server.key} {silent}"
-    if not primary.reading.last_check_valid or primary.read_only is not False:
+    if not situation.cluster.is_serving(primary):
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key}, the current primary, is not writable"
     if stays := why_upstream_stays(server, situation):
         return PlanRefusal.VETO, stays

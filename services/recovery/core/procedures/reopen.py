@@ -1,7 +1,8 @@
 """Makes a read-only primary writable. Pure.
 
 Servers should start read-only, because a server that was down cannot know whether it was replaced. So primacy must make
-a restarted primary writable if the record of its cluster still names it.
+a restarted primary writable if the record of its cluster still names it. If writes are closed, only a channel that
+it should not have is removed.
 """
 
 from __future__ import annotations
@@ -69,9 +70,13 @@ def plan_writable(situation: Situation) -> Plan:
         if not (is_restored or is_demoted or source.key == partner):
             return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
     operations = (*before_writes(situation, primary), SetReadOnly(False))
-    steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
+    steps = (
+        [] if situation.cluster.is_closed else [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
+    )
     if (sources or ((restarted or is_owed) and primary.channels_left_over)) and partner is None:
         steps[:0] = _removal_of_channels(primary)
+    if not steps:
+        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"the writes of {primary.key} are closed")
     steps += upstream_steps(primary, situation.cluster.upstreams, is_primary=True, starts=restarted or is_owed)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 

@@ -285,7 +285,7 @@ def _why_not_healthy(situation: Situation) -> Obstacle | None:
     primary = situation.primary
     if not primary.reading.last_check_valid:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
-    if primary.read_only is not False:
+    if not situation.cluster.is_serving(primary):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{primary.key} is read-only, or its read_only is not known"
     if stays := why_upstream_stays(primary, situation):
         return PlanRefusal.VETO, stays

@@ -74,6 +74,7 @@ class Context:
         apply_timeout: Longest time without progress of an applier, or the limit of the request.
         remembered_channel: The channel that the replicas of the cluster last had.
         hook_calls: Returns the calls of the hooks of a point, in order.
+        writes_closed: An operator has closed the writes of the cluster.
     """
 
     snapshot: TopologySnapshot
@@ -83,6 +84,7 @@ class Context:
     apply_timeout: timedelta
     remembered_channel: ReplicationChannel | None
     hook_calls: Callable[[HookPoint], tuple[HookCall, ...]]
+    writes_closed: bool
 
 
 class DryRun(Protocol):

@@ -9,7 +9,7 @@ from datetime import timedelta
 from services.recovery.core.cluster.record import EffectKind
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of
 from services.recovery.core.steps.read_only import refuse_writes
 from services.recovery.core.steps.sequences import remove_channels, repoint, resume_replication
@@ -18,13 +18,19 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 
+@dataclass(frozen=True, kw_only=True)
 class PromoteCommand(Command):
-    """Make a replica writable, and remove its replication."""
+    """Remove the replication of a replica, and make it writable unless the writes of its cluster are closed."""
 
     kind = StepKind.PROMOTE
     hold = timedelta(seconds=20)
     phase = "promote"
     promotes = True
+
+    writes_closed: bool = False
+
+    def begin(self, context: Context) -> Command:
+        return replace(self, writes_closed=context.writes_closed)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return PromoteResult(self.step.number, StepState.DONE, reading=server)

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
 @dataclass(frozen=True, kw_only=True)
 class VerifyCommand(Command):
-    """Read servers again. The command's instance is the primary, and must be writable.
+    """Read servers again. The command's instance is the primary, and must be writable unless writes are closed.
 
     Attributes:
         followers: Replicas that should replicate from it or from their own source, as last read.
@@ -24,6 +24,10 @@ class VerifyCommand(Command):
 
     followers: tuple[Instance, ...] = ()
     former: Instance | None = None
+    writes_closed: bool = False
+
+    def begin(self, context: Context) -> Command:
+        return replace(self, writes_closed=context.writes_closed)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.done(reading=server)

@@ -33,6 +33,7 @@ from services.recovery.integrations.publish.proxysql_statements import (
     ListedServer,
     WantedHostgroup,
     changes,
+    closed_writer,
     monitor_removal,
     wanted_readers,
     wanted_writer,
@@ -83,7 +84,7 @@ def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroup
         writer = wanted_writer(
             hostgroups.writer, primary.endpoint, failed=replaced, draining=primary.is_draining(utc_now())
         )
-        writers.append(writer)
+        writers.append(writer if primary.closure is None else closed_writer(hostgroups.writer, primary.endpoint))
         if hostgroups.reader is not None and (members := node_state.snapshot.members(primary.cluster_id)):
             readable = {member.key for member in members if not problem_of(instance_to_proto(member), DEFAULT_MAX_LAG)}
             in_standby = (member for member in primary.members if member.subcluster in primary.standbys)

@@ -89,6 +89,11 @@ def wanted_writer(
     return WantedHostgroup(number, {primary: status}, is_transient=status != ONLINE)
 
 
+def closed_writer(number: int, primary: InstanceKey) -> WantedHostgroup:
+    """Return the writer hostgroup of a cluster whose writes are closed."""
+    return WantedHostgroup(number, {primary: OFFLINE_HARD})
+
+
 def wanted_readers(
     number: int,
     writer: WantedHostgroup,

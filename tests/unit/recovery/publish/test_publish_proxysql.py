@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.record import ClusterRecord, Drain
+from services.recovery.core.cluster.record import Closure, ClusterRecord, Drain
 from services.recovery.integrations.publish.proxysql import (
     ProxysqlAccount,
     ProxysqlPublisher,
@@ -31,7 +32,7 @@ from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.proxysql_stand_in import ProxysqlStandIn, proxysql_stand_in
-from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica, snapshot
+from tests.support.recovery.topologies import CLUSTER, NOW, READ, key, primary, replica, snapshot
 
 DB1, DB2 = InstanceKey("db1", 3306), InstanceKey("db2", 3306)
 
@@ -138,6 +139,11 @@ def test_only_replicas_that_replicate_are_readers_and_only_the_directory_names_t
     node_state.replace_topology(snapshot(primary(reading=READ), former, late, current))
     writer, readers = wanted_hostgroups(node_state, [ClusterHostgroups("shop", 10, 20)])
     assert (writer.online, readers.online) == ({key("p")}, {key("current")})
+
+    node_state.change_primaries([replace(node_state.primaries[CLUSTER], closure=Closure("ann", "", NOW))], first=False)
+    node_state.replace_topology(snapshot(primary(reading=READ), late))
+    writer, readers = wanted_hostgroups(node_state, [ClusterHostgroups("shop", 10, 20)])
+    assert (writer.online, readers.online) == (set(), {key("p")}), "a closed primary serves only reads"
 
 
 def test_readers_keep_their_columns_and_the_primary_serves_while_there_is_none() -> None:

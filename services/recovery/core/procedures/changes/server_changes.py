@@ -7,6 +7,7 @@ That hides a difference in the data, so it is refused for transactions that chan
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final
 
@@ -196,17 +197,41 @@ def plan_drain_clients(context: ChangeContext) -> ChangePlan:
 
 
 def plan_read_only(context: ChangeContext) -> ChangePlan:
+    """Plan to switch `read_only`. On the primary, that also closes or opens the writes of its cluster."""
     instance = context.instance
-    wanted = context.request.read_only
+    wanted, sets_intent = context.request.read_only, _sets_intent(context, instance)
     dialect = dialect_of(instance)
     complete = dialect.mariadb or not wanted or instance.super_read_only is not False
-    if instance.read_only is wanted and complete and not instance.is_partly_fenced:
+    if instance.read_only is wanted and complete and not instance.is_partly_fenced and not sets_intent:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{instance.key} is already {'read-only' if wanted else 'writable'}")
     if not wanted:
         _check_only_writer(context, instance)
     first = () if wanted else before_writes(_situation(context, instance), instance)
-    step = change_step(instance, "make it read-only" if wanted else "make it writable", *first, SetReadOnly(wanted))
-    return context.plan((step,), notes=_notes(context, instance))
+    purpose = "make it read-only" if wanted else "make it writable"
+    # The intent stays if the statement fails, and the decision then completes it.
+    step = change_step(instance, purpose, *first, SetReadOnly(wanted), reversible=not sets_intent)
+    plan = context.plan((step,), notes=_notes(context, instance, sets_intent=sets_intent))
+    return replace(plan, closes_writes=wanted) if sets_intent else plan
+
+
+def _sets_intent(context: ChangeContext, instance: Instance) -> bool:
+    """Return whether a switch of `read_only` closes an open cluster, or opens a closed one.
+
+    Beside another writer, the request settles which of them takes writes. A group decides about writes by itself.
+    """
+    request, cluster = context.request, context.cluster
+    if instance.key != context.primary or request.read_only is cluster.is_closed:
+        return False
+    if not request.read_only:
+        return True
+    has_other_writer = any(server.leads for server in cluster.servers if server.key != instance.key)
+    return not (request.keep_open or has_other_writer or instance.group or _has_source(context, instance))
+
+
+def _has_source(context: ChangeContext, instance: Instance) -> bool:
+    """Return whether a server has a source other than the declared co-primary."""
+    partner = context.cluster.partner
+    return any(not partner or context.snapshot.uuid_of(source) != partner for source in instance.sources)
 
 
 def _situation(context: ChangeContext, instance: Instance) -> Situation:
@@ -218,7 +243,7 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     """Check that an instance has the role of the primary, and that the guards would not object."""
     if objection := why_never_writable(instance):
         raise Refused(ChangeRefusal.GROUP_MEMBER, f"{objection}: let it join the group again")
-    if instance.sources:
+    if _has_source(context, instance):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
             f"{instance.key} replicates from {instance.sources[0]}: writes on both would make their data diverge",
@@ -243,7 +268,14 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
         )
 
 
-def _notes(context: ChangeContext, instance: Instance) -> list[str]:
-    if context.request.read_only and context.primary == instance.key:
-        return [f"{instance.key} is the primary of its cluster, which then has no writable server"]
+def _notes(context: ChangeContext, instance: Instance, *, sets_intent: bool) -> list[str]:
+    if not context.request.read_only:
+        return ["this opens the writes of the cluster"] if sets_intent else []
+    if sets_intent:
+        return [
+            "this closes the writes of the cluster: every later primary stays read-only too, even one that you promote"
+            " by hand, until `primacy read-only PRIMARY off`"
+        ]
+    if instance.key == context.primary and not context.cluster.is_closed:
+        return [f"{instance.key} is the primary, but the writes of its cluster stay open: a successor would take them"]
     return []

@@ -208,7 +208,7 @@ def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiti
     for entry in drains:
         server = place.server(entry.endpoint)
         if server.reading.last_check_valid:
-            if not primary.writable:
+            if not situation.cluster.is_serving(primary):
                 yield Waiting(f"the primary {primary.key} takes no writes, so {server.key} may be needed")
             if shortage := _shortage(place, primary, situation.cluster.drained):
                 yield Waiting(f"{server.key} is needed: {shortage}")

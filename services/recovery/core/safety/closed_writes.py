@@ -1,0 +1,42 @@
+"""Closed writes: no operation enables writes in a cluster that an operator has closed, but for its opening. Pure.
+
+Procedures run as in an open cluster, without the operations that enable writes. See
+`docs/concepts/safety.md#closed-writes`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.record import Closure
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import Step
+
+
+def closure_by(recovery: Recovery) -> Closure | None:
+    """Return the closure that is stored with the registration of a recovery; None: it closes no writes."""
+    if recovery.change is None or not recovery.change.closes_writes:
+        return None
+    assert recovery.start_time is not None
+    return Closure(recovery.started_by.strip(), recovery.change.reason.strip(), recovery.start_time)
+
+
+def opens_writes(recovery: Recovery) -> bool:
+    """Return whether a recovery is the request of an operator to open a closed cluster."""
+    return recovery.change is not None and recovery.change.closes_writes is False
+
+
+def why_closed(cluster: Cluster, recovery: Recovery) -> str:
+    """Return why a recovery must not enable writes, with the remedy; empty if it may."""
+    record = cluster.record
+    if record is None or record.closure is None or opens_writes(recovery):
+        return ""
+    return f"{record.closure}; `primacy read-only {record.endpoint} off` opens them"
+
+
+def keeping_closed(step: Step, cluster: Cluster) -> Step:
+    """Return a step without its operations that enable writes, if those of the cluster are closed."""
+    if not cluster.is_closed:
+        return step
+    return replace(step, operations=tuple(operation for operation in step.operations if not operation.enables_writes))
