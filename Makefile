@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants chaos faults fuzz search release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants mutant-seeds chaos faults fuzz search release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -46,7 +46,7 @@ VERSIONS ?= mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
 HELP := "Try it: demo playground examples" \
   "Develop: setup format lint lint-api breaking docs site clean" \
   "Test: test test-unit test-full test-versions test-compose test-install test-helm lab stores" \
-  "Search for faults: simulate transcripts faults mutants search" \
+  "Search for faults: simulate transcripts faults mutants mutant-seeds search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
   "Measure and draw: bench benchmarks console-picture demo-picture" \
   "Release: protos packages release-stores release"
@@ -196,8 +196,11 @@ simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=100
 
 mutants: setup ## Break recovery's guards and the rules of consensus, and plant faults for the simulator; each must be detected
 	@$(PYTHON) -m tests.simulation.guard_mutants
-	@$(PYTHON) -m tests.simulation.mutants
+	@$(PYTHON) -m tests.simulation.mutants --jobs $(JOBS)
 	@$(PYTHON) -m tests.consensus.raft_simulation.mutants
+
+mutant-seeds: setup ## Record new seeds for the faults that are planted for the simulator, after a change of the product or of the draws
+	@$(PYTHON) -m tests.simulation.mutants --jobs $(JOBS) --record
 
 chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUTES=5 [SEED=1], or until KILLS=500
 	@$(PYTHON) -m tests.consensus.chaos --minutes $(MINUTES) $(if $(KILLS),--kills $(KILLS)) --seed $(SEED)

@@ -75,7 +75,10 @@ class Action(enum.StrEnum):
     KILL_IN_TRANSACTION = enum.auto()
     KILL_AT_STATEMENT = enum.auto()
     VANISH_AT_STATEMENT = enum.auto()
+    HANG_AT_STATEMENT = enum.auto()
     STALL_LINK = enum.auto()
+    CUT_OFF = enum.auto()
+    REBOOT = enum.auto()
     RETURN_EMPTY = enum.auto()
     RETURN_FROM_SNAPSHOT = enum.auto()
     RETURN_ELSEWHERE = enum.auto()
@@ -92,6 +95,7 @@ class Action(enum.StrEnum):
     PAUSE_NODE = enum.auto()
     SEPARATE_NODE = enum.auto()
     BLIND_NODE = enum.auto()
+    EXPIRE_LEASE = enum.auto()
 
     OPEN_TRANSACTION = enum.auto()
     READ_LOCK = enum.auto()
@@ -127,6 +131,7 @@ class Action(enum.StrEnum):
     PAUSE_CLUSTER = enum.auto()
     MAKE_WRITABLE = enum.auto()
     WRONG_COMMAND = enum.auto()
+    CANCEL = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -242,6 +247,11 @@ ONLY_SIMULATED: Final = frozenset(
         Action.PAUSE_CLUSTER,
         Action.MAKE_WRITABLE,
         Action.WRONG_COMMAND,
+        Action.HANG_AT_STATEMENT,
+        Action.CUT_OFF,
+        Action.REBOOT,
+        Action.EXPIRE_LEASE,
+        Action.CANCEL,
     }
 )
 """Actions that no round on real servers has."""

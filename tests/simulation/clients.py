@@ -42,8 +42,8 @@ class Router:
     """HAProxy with primacy's script, for the writes of one cluster: it reads the routes of all real gateways."""
 
     def __init__(self, world: World, host: str, nodes: Sequence[Node], cluster_id: str) -> None:
+        self.host, self.cluster_id = host, cluster_id
         self._world = world
-        self._host = host
         self._request = Request("GET", f"{ROUTES}{cluster_id}", f"{ROUTES}{cluster_id}")
         self._reports: dict[Node, _Report] = {}
         self._route: _Report | None = None
@@ -53,6 +53,10 @@ class Router:
 
     def primary(self) -> InstanceKey | None:
         return self._route.primary if self._route and self._route.standing in _WRITABLE else None
+
+    @property
+    def epoch(self) -> int:
+        return self._route.epoch if self._route else 0
 
     @property
     def is_holding(self) -> bool:
@@ -74,7 +78,7 @@ class Router:
             return next(bodies, None) or await asyncio.Event().wait()
 
         async def send(message: Any) -> None:
-            if (fields := message.get("body", b"").decode().split()) and self._world.is_open(node.host, self._host):
+            if (fields := message.get("body", b"").decode().split()) and self._world.is_open(node.host, self.host):
                 _, valid_s, _, epoch, standing, primary = fields[:6]
                 endpoint = InstanceKey.parse(primary.partition("=")[0])
                 (standing, _, drain_s), now_s = standing.partition("="), self._world.now_s
@@ -82,7 +86,7 @@ class Router:
                 self._take(node, _Report(now_s + float(valid_s), int(epoch), Standing(standing), endpoint, drain_end_s))
 
         assert node.routing is not None
-        await node.routing.stream(self._request, f"{self._host}:0", lambda: True, receive, send)
+        await node.routing.stream(self._request, f"{self.host}:0", lambda: True, receive, send)
 
     def _take(self, node: Node, report: _Report) -> None:
         self._reports[node], before, route = report, self.primary(), self._route
@@ -95,6 +99,8 @@ class Router:
             self._route = best
         if self.primary() != before:
             self.on_change()
+        if route is None or (best.epoch, best.standing) != (route.epoch, route.standing):
+            self._world.changed()
 
 
 class Application:

@@ -84,6 +84,8 @@ class Fleet:
         block_period = "--block-period 1s" if scenario.flaps else ""
         options = " ".join(filter(None, (scenario.policy.value, scenario.layout.fleet_policy, block_period)))
         await self.workstation.insist(f"policy set fleet {options}")
+        if scenario.brake:
+            await self.workstation.insist(f"setting set brake.recoveries {scenario.brake}")
         for cluster in self.clusters:
             self._route_to(cluster)
         if scenario.has_stale_clients:
@@ -199,6 +201,8 @@ class Fleet:
         application = self.application_in(site, router)
         router.on_change = application.disconnect
         self.routed.append((router, application))
+        if self.scenario.has_known_routers:
+            self.installation.routers.append(router)
         self.world.spawn(application.run(router.primary, _ROUTED_PAUSE_S))
 
     def write_once(

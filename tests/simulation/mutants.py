@@ -1,83 +1,37 @@
 """Plants faults in the product, and checks that random seeds find them: part of `make mutants`.
 
-A mutant is one replacement in the source of one function. Its search plays the seeds in their order, and a violation
-counts if the same seed does not have it without the mutant.
+A mutant is one replacement in the source of one function. A seed reveals it if it has a violation with the mutant that
+it does not have without. The recorded seed is tried first. For all mutants that it no longer reveals, one campaign
+finds the seeds in which they differ from the product (see `mutation.py`), and only these are replayed. A mutant that
+differs in no round lacks its circumstances; one that differs without a violation is harmless, or the checker is blind.
 """
 
 from __future__ import annotations
 
 import argparse
 import gc
-import inspect
 import itertools
-import pkgutil
+import json
+import multiprocessing
 import sys
-import textwrap
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from functools import cache
-from typing import Any, Final
+from multiprocessing.pool import Pool
+from pathlib import Path
+from typing import Final
 
+from services.ctl.app import load_commands
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
 from tests.faults.plan import Action, Agents
+from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Family, Scenario, draw
+from tests.simulation.summary import ENOUGH_ROUNDS
 from tests.support.sites import OptionFile
 
 _CORE: Final = "services.recovery.core"
 _DECIDE: Final = f"{_CORE}.cluster.decide"
-
-
-@dataclass(frozen=True, slots=True)
-class Mutant:
-    """A fault of the product.
-
-    Attributes:
-        function: Where it is, as `module:name`.
-        anchor: Text that occurs once in that function, and that `replacement` replaces.
-        family: That of its seeds; None = all in turn.
-        may_occur_in: Returns whether a scenario has the flavor, settings and actions that a rare fault needs.
-        seed: One that has revealed it, and is tried first; None: none has, which is a known gap of the simulator.
-    """
-
-    name: str
-    function: str
-    anchor: str
-    replacement: str
-    family: Family | None = None
-    may_occur_in: Callable[[Scenario], bool] = lambda _: True
-    seed: int | None = None
-
-    @property
-    def target(self) -> Any:
-        return _function_of(pkgutil.resolve_name(self.function))
-
-    @contextmanager
-    def applied(self) -> Iterator[None]:
-        """Give the product this fault for the length of a block; raise `LookupError` if the anchor does not fit."""
-        function = self.target
-        source, original = textwrap.dedent(inspect.getsource(function)), function.__code__
-        if source.count(self.anchor) != 1:
-            raise LookupError(f"{self.function} has `{self.anchor}` {source.count(self.anchor)} times")
-        mutated = source.replace(self.anchor, self.replacement)
-        defined: dict[str, Any] = {}
-        exec(mutated, function.__globals__, defined)
-        function.__code__ = _function_of(defined[function.__name__]).__code__  # This also reaches imported names.
-        try:
-            yield
-        finally:
-            function.__code__ = original
-
-    def scenarios(self, first_seed: int = 0) -> Iterator[Scenario]:
-        """Yield the scenarios that have its circumstances, its recorded seed first, without end."""
-        seeds = itertools.chain(() if self.seed is None else (self.seed,), itertools.count(first_seed))
-        return filter(self.may_occur_in, (draw(seed, self.family) for seed in seeds))
-
-
-def _function_of(definition: Any) -> Any:
-    return definition.fget if isinstance(definition, property) else definition
 
 
 def _has(scenario: Scenario, *actions: Action) -> bool:
@@ -99,17 +53,13 @@ _OF_THE_JUDGE: Final = (
         f"{_CORE}.candidates.eligibility:loss_veto",
         "loss.state is not LossState.PROVEN_NONE",
         "loss.state is LossState.BOUNDED",
-        seed=10,
     ),
-    Mutant(
-        "fence-not-required", f"{_CORE}.safety.single_writer:_waiver", "if policy.fence_required:", "if False:", seed=5
-    ),
+    Mutant("fence-not-required", f"{_CORE}.safety.single_writer:_waiver", "if policy.fence_required:", "if False:"),
     Mutant(
         "failover-never-starts",
         f"{_CORE}.cluster.gates:_actionable",
         "(finding.actionable and kind is not None)",
         "(finding.actionable and kind not in (None, RecoveryKind.DEAD_PRIMARY))",
-        seed=1,
     ),
 )
 """Faults that a checker passes if it trusts the product."""
@@ -119,7 +69,6 @@ _OF_A_READER: Final = (
         f"{_CORE}.safety.single_writer:_waiver",
         "if policy.fence_required:",
         "if policy.fence_required and contact is _Contact.RESPONDS:",
-        seed=5,
     ),
     Mutant(
         "maybe-promoted-trusted-by-old-reading",
@@ -138,7 +87,6 @@ _OF_A_READER: Final = (
         f"{_CORE}.safety.loss:_acknowledged",
         "absent >= needed",
         "absent > needed",
-        seed=85,
     ),
     Mutant(
         "restarted-acknowledger-counts-as-read",
@@ -151,7 +99,6 @@ _OF_A_READER: Final = (
         f"{_CORE}.candidates.eligibility:loss_veto",
         "is LossState.UNKNOWN:",
         "is LossState.UNKNOWN and loss.gtid_set:",
-        seed=85,
     ),
     Mutant(
         "fence-ends-semi-sync-wait-first",
@@ -164,7 +111,6 @@ _OF_A_READER: Final = (
         f"{_CORE}.cluster.conditions:takes_writes",
         "member.takes_writes",
         "member.takes_writes and (member.is_read_only or member.role not in (Role.DIVERGED, Role.COPYING))",
-        seed=112,
     ),
     Mutant(
         "unanswered-fence-counts-as-done",
@@ -177,14 +123,12 @@ _OF_A_READER: Final = (
         f"{_CORE}.cluster.registry_gates:observers",
         "if not finding.actionable:",
         "if not finding.actionable or finding.procedure is None:",
-        seed=26,
     ),
     Mutant(
         "any-recovery-counts-as-flapping",
         f"{_CORE}.cluster.earlier_recoveries:flapping",
         "recovery.counts_as_promotion\n",
         "(recovery.counts_as_promotion or recovery.successor == finding.instance)\n",
-        seed=11,
     ),
     Mutant(
         "back-off-blocks-other-procedures",
@@ -210,7 +154,6 @@ _OF_A_READER: Final = (
         f"{_CORE}.procedures.planned_work.drains:_shortage",
         " and replica.key not in leaving for replica in able",
         " for replica in able",
-        seed=57,
     ),
 )
 """Faults in the guards, proofs, fences, gates, the lease and the drain, by a reader who had not seen the checker."""
@@ -222,7 +165,6 @@ _FORMER: Final = (
         "if row is not Row.BESIDE_RIVAL:\n        yield ",
         Family.PROMOTION_BY_HAND,
         _starts_writable,
-        seed=16,
     ),
     Mutant(
         "port-opens-at-read-only",
@@ -238,7 +180,6 @@ _FORMER: Final = (
             and scenario.agents is Agents.ALL
             and scenario.layout.privileged_clients
         ),
-        seed=535,
     ),
     Mutant(
         "promoted-former-primary-fenced",
@@ -247,7 +188,6 @@ _FORMER: Final = (
         "(Rule(Row.FENCE_BYPASSED, OTHERS, RESPONDS, [it.takes_writes, it.was_primary], do.fence), *WRITERS)",
         Family.PROMOTION_BY_HAND,
         lambda scenario: _has(scenario, Action.SWITCHOVER),
-        seed=1,
     ),
     Mutant(
         "failed-fence-not-repeated",
@@ -256,7 +196,6 @@ _FORMER: Final = (
         "member.takes_writes and (member.role is not Role.DEPOSED or member.has_restarted)",
         Family.RETURN_OF_PRIMARY,
         lambda scenario: _has(scenario, Action.VANISH, Action.CUT_SITE, Action.HANG) and scenario.agents is Agents.NONE,
-        seed=6,
     ),
     Mutant(
         "restored-roles-published",
@@ -271,52 +210,115 @@ _FORMER: Final = (
             and _has(scenario, Action.KILL, Action.KILL_AHEAD)
             and scenario.events[0].hold_s is None
         ),
-        seed=101,
     ),
 )
 """Faults that real servers once revealed. Each needs rare circumstances."""
 MUTANTS: Final = (*_OF_THE_JUDGE, *_OF_A_READER, *_FORMER)
 
 
+SEEDS: Final = Path(__file__).with_name("mutant_seeds.json")
+"""The seed that has revealed each mutant. One that is not listed is a known gap of the simulator."""
+
+Play = tuple[frozenset[Violation], Mapping[str, Reach]]
+"""The violations of a round without a mutant, and the mutants that would have differed in it."""
+
+
 @cache
-def _violations_without_mutant(scenario: Scenario) -> frozenset[Violation]:
-    return frozenset(play(scenario).violations)
+def _watch() -> Watch:
+    return Watch(mutant for mutant in MUTANTS if mutant.family is None)
 
 
-def search(mutant: Mutant, first_seed: int, most_rounds: int) -> bool:
-    """Search for a mutant; print the result, and return whether it was found."""
-    for count, scenario in enumerate(itertools.islice(mutant.scenarios(first_seed), most_rounds), start=1):
-        with mutant.applied():
-            violations = play(scenario).violations.keys()
-        if revealing := violations and violations - _violations_without_mutant(scenario):
-            print(f"{mutant.name}: {min(revealing)} with seed {scenario.seed} ({count} rounds)", flush=True)
-            return True
-    print(f"{mutant.name}: not detected in {most_rounds} rounds", flush=True)
-    return False
+def _play_watched(seed: int) -> Play:
+    with _watch().installed():
+        return frozenset(play(draw(seed)).violations), _watch().reaches
+
+
+def reveals(mutant: Mutant, seed: int, known: frozenset[Violation] | None = None) -> Violation | None:
+    """Return a violation that a seed has only with a mutant; `known` are those without it, None = not played yet."""
+    scenario = draw(seed, mutant.family)
+    with mutant.applied():
+        violations = play(scenario).violations.keys()
+    if violations and known is None:
+        known = frozenset(play(scenario).violations)
+    return min(violations - (known or frozenset()), default=None)
+
+
+def candidates(mutant: Mutant, plays: Mapping[int, Play], hint: int | None) -> list[int]:
+    """Return the seeds in which a mutant differs. Those come first that are like a hint, or in which it acts."""
+    reaches = {seed: reach for seed, (_, reached) in plays.items() if (reach := reached.get(mutant.name))}
+    names = {seed: draw(seed).layout.name for seed in plays}
+    like = None if hint is None else draw(hint).layout.name
+    return sorted(reaches, key=lambda seed: (seed != hint, -reaches[seed], names[seed] != like, names[seed] == "drawn"))
+
+
+def _search(task: tuple[int, Sequence[tuple[int, frozenset[Violation] | None]]]) -> int | None:
+    """Return the first seed that reveals the mutant at a place; each seed comes with its known violations."""
+    mutant, seeds = MUTANTS[task[0]], task[1]
+    for count, (seed, known) in enumerate(seeds, start=1):
+        if violation := reveals(mutant, seed, known):
+            print(f"{mutant.name}: {violation} with seed {seed} ({count} rounds)", flush=True)
+            return seed
+    print(f"{mutant.name}: not detected in {len(seeds)} rounds", flush=True)
+    return None
+
+
+def _own_seeds(mutant: Mutant, most: int) -> list[int]:
+    """Return the first seeds of a mutant's family that have its circumstances."""
+    return list(itertools.islice((n for n in itertools.count() if mutant.may_occur_in(draw(n, mutant.family))), most))
+
+
+def search(mutants: Sequence[Mutant], recorded: Mapping[str, int], pool: Pool, most_replays: int) -> dict[str, int]:
+    """Return a seed for each mutant that one reveals: the recorded one, or else one from a campaign for all others."""
+
+    def run(seeds: Mapping[Mutant, Sequence[tuple[int, frozenset[Violation] | None]]]) -> dict[str, int]:
+        results = pool.imap(_search, [(MUTANTS.index(mutant), own) for mutant, own in seeds.items()])
+        return {mutant.name: seed for mutant, seed in zip(seeds, results, strict=True) if seed is not None}
+
+    revealed = run({mutant: [(recorded[mutant.name], None)] for mutant in mutants if mutant.name in recorded})
+    missed = [mutant for mutant in mutants if mutant.name not in revealed]
+    seeds = range(ENOUGH_ROUNDS if any(mutant.family is None for mutant in missed) else 0)
+    plays = dict(zip(seeds, pool.imap(_play_watched, seeds), strict=True))
+    replays: dict[Mutant, Sequence[tuple[int, frozenset[Violation] | None]]] = {}
+    for mutant in missed:
+        if mutant.family is None:
+            differing = candidates(mutant, plays, recorded.get(mutant.name))
+            print(f"{mutant.name}: differs in {len(differing)} of {len(plays)} rounds", flush=True)
+            replays[mutant] = [(seed, plays[seed][0]) for seed in differing[:most_replays]]
+        else:
+            replays[mutant] = [(seed, None) for seed in _own_seeds(mutant, most_replays)]
+    return revealed | run(replays)
 
 
 def main() -> int:
     by_name = {mutant.name: mutant for mutant in MUTANTS}
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.mutants", description=__doc__)
     parser.add_argument("--only", choices=by_name, action="append", help="search for this mutant only")
-    parser.add_argument("--from", type=int, default=0, dest="first", help="first seed")
-    parser.add_argument("--rounds", type=int, default=200, help="most rounds for each mutant")
+    parser.add_argument("--record", action="store_true", help=f"also search for the known gaps, and write {SEEDS.name}")
+    parser.add_argument("--rounds", type=int, default=40, help="most replays for each mutant")
+    parser.add_argument("--jobs", type=int, default=2, help="number of processes")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print the timeline of one seed with each mutant")
     options = parser.parse_args()
-    mutants = [by_name[name] for name in options.only or by_name]
+    mutants, recorded = [by_name[name] for name in options.only or by_name], json.loads(SEEDS.read_text())
+    load_commands()
     gc.freeze()  # Otherwise the collection after each round visits every module.
     if options.replay is not None:
         for mutant in mutants:
             with mutant.applied():
                 print(mutant.name, play(draw(options.replay, mutant.family)).report(), sep="\n")
         return 0
-    if not options.only:
-        for mutant in (mutant for mutant in mutants if mutant.seed is None):
+    if not (options.only or options.record):
+        for mutant in (mutant for mutant in mutants if mutant.name not in recorded):
             print(f"{mutant.name}: no seed has revealed it yet; --only searches for one")
-        mutants = [mutant for mutant in mutants if mutant.seed is not None]
-    detected_count = sum(search(mutant, options.first, options.rounds) for mutant in mutants)
-    print(f"simulator: {detected_count} of {len(mutants)} planted faults detected, of {len(MUTANTS)} in all")
-    return int(detected_count < len(mutants))
+        mutants = [mutant for mutant in mutants if mutant.name in recorded]
+    with multiprocessing.get_context("fork").Pool(options.jobs) as pool:
+        revealed = search(mutants, recorded, pool, options.rounds)
+    if options.record:
+        others = {name: seed for name, seed in recorded.items() if name in by_name and by_name[name] not in mutants}
+        SEEDS.write_text(json.dumps(others | revealed, indent=2, sort_keys=True) + "\n")
+    elif revealed.items() - recorded.items():
+        print("some seeds are new: `make mutant-seeds` records them")
+    print(f"simulator: {len(revealed)} of {len(mutants)} planted faults detected, of {len(MUTANTS)} in all")
+    return int(len(revealed) < len(mutants))
 
 
 if __name__ == "__main__":

@@ -9,10 +9,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
+from services.recovery.core.steps import operations as op
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from tests.faults.plan import Action
+from tests.simulation.circumstances import Moment
 from tests.simulation.clients import SHORT_S
 from tests.simulation.cluster import Cluster
 from tests.simulation.fleet import Fleet
@@ -22,6 +24,7 @@ from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.node import SITES, Node
 from tests.simulation.promises import health_of
 from tests.simulation.scenario import Event
+from tests.simulation.session import RECOVERY
 from tests.support.lab.topology import InstanceSpec
 
 _MOST_SERVERS: Final = 4
@@ -34,6 +37,8 @@ _SUDDEN: Final = (
     Action.KILL_AND_RESTART,
     Action.FAILOVER,
     Action.FREEZE_DISK,
+    Action.CUT_OFF,
+    Action.REBOOT,
 )
 """Faults of the primary that a burst can precede."""
 _PLANNED: Final = (Action.SWITCHOVER, Action.DRAIN, Action.CHANGE_REGION)
@@ -67,8 +72,19 @@ _OF_DEAD_PRIMARY: Final = (
     Action.WRONG_COMMAND,
     Action.KILL_AT_STATEMENT,
     Action.VANISH_AT_STATEMENT,
+    Action.CANCEL,
 )
 """Actions that are also possible while the primary is down."""
+_TRAPS: Final = (
+    Action.KILL_AT_STATEMENT,
+    Action.VANISH_AT_STATEMENT,
+    Action.HANG_AT_STATEMENT,
+    Action.PAUSE_NODE,
+    Action.SEPARATE_NODE,
+    Action.EXPIRE_LEASE,
+)
+"""Actions that hit the sender or the receiver of a statement, and wait for it themselves."""
+_REFUSALS: Final = (op.SetOfflineMode, op.SetReadOnly, op.RefuseAllWrites, op.RefuseWriteTransactions, op.SetReadLock)
 
 
 class Nemesis:
@@ -104,14 +120,18 @@ class Nemesis:
         if fault.action.hits_nodes:
             targets += (node for node in self._fleet.nodes if node.leads != fault.secondary)
         elif fault.secondary:
-            targets += (server for server in self._cluster.members if server is not primary and server.runs)
+            replicas = (server for server in self._cluster.members if server is not primary and server.runs)
+            targets += (server for server in replicas if self._event.server in ("", server.host.partition(".")[0]))
         elif primary.runs or fault.action in _OF_DEAD_PRIMARY:
             targets.append(primary)
         if fault.action.endswith("_agent") and primary not in self._fleet.agents:
             return
         if targets:
             target = self._target = self._chance.choice(targets)
-            if self._fleet.scenario.has_bursts and primary.runs and not fault.action.hits_nodes:
+            if self._event.begins_at is not None and fault.action not in _TRAPS:
+                if not await self._at_statement(lambda *_: None):
+                    return
+            elif self._fleet.scenario.has_bursts and primary.runs and not fault.action.hits_nodes:
                 await self._burst(primary)
             self._title = f"{fault.action} {target}{' for ever' if self.never_ends else ''}"
             self._world.note(self._title)
@@ -135,7 +155,14 @@ class Nemesis:
             self._target.is_gone = True
         elif self._event.hold_s is not None:
             self._world.loop.call_later(self._event.hold_s, self.release)
+
+        def end(_: str, key: InstanceKey, __: int, statement: str) -> None:
+            if self._event.ends_at is not None and self._is_at(self._event.ends_at, key, statement):
+                self.release()
+
+        self._world.traps.append(end)
         await self._released.wait()
+        self._world.traps.remove(end)
         self._world.note(f"end of {self._title}")
         self._checker.on_fault()
 
@@ -156,13 +183,19 @@ class Nemesis:
             self._world.loop.call_later(0.02, stalls.close)
 
     async def _at_statement(self, spring: Callable[[str, InstanceKey, int], object]) -> bool:
-        """Call a function between the check of the lease and one of the next statements; return whether it was."""
-        only = self._chance.choice(("", "SetReadOnly"))  # These statements move the role.
-        left_count = self._chance.choice((1, 1, 2, 2, 3) if only else (1, 2, 3, 4, 5, 6, 7, 8, 10, 12))
+        """Call a function between the check of the lease and a statement; return whether it was.
+
+        That is the statement of the event's moment, or else any of the next ones.
+        """
+        moment, only, left_count = self._event.begins_at, "", 1
+        if moment is None:
+            only = self._chance.choice(("", op.SetReadOnly.__name__))  # These statements move the role.
+            left_count = self._chance.choice((1, 1, 2, 2, 3) if only else (1, 2, 3, 4, 5, 6, 7, 8, 10, 12))
 
         def trap(host: str, key: InstanceKey, token: int, statement: str) -> None:
             nonlocal left_count
-            if only in ("", statement) and (left_count := left_count - 1) == 0:
+            fits = only in ("", statement) if moment is None else self._is_at(moment, key, statement)
+            if fits and (left_count := left_count - 1) == 0:
                 self._world.note(f"{self._event.fault.action} strikes at a statement to {key.host}")
                 spring(host, key, token)
                 self._changed()
@@ -171,6 +204,25 @@ class Nemesis:
         await self._world.until(lambda: left_count <= 0 or self._released.is_set())
         self._world.traps.remove(trap)
         return left_count <= 0
+
+    def _is_at(self, moment: Moment, key: InstanceKey, statement: str) -> bool:
+        server, recovery = self._world.server_at(key), RECOVERY.get()
+        if server is None or recovery is None:
+            return False
+        is_primary, is_writable = server is self._cluster.published, server.admits(Account.APPLICATION)
+        operations, applies = {
+            Moment.FENCE: (_REFUSALS, is_writable),
+            Moment.LATE_IN_FENCE: (
+                (*_REFUSALS, op.SetSemiSync, op.Kill, op.KillSessions),
+                is_primary and not is_writable,
+            ),
+            Moment.CLIENT_DRAIN: ((op.KillIdle,), True),
+            Moment.FREEZE: ((op.StopReplica,), recovery.kind.begins_with_freeze),
+            Moment.RESCUE: ((op.StartRescue,), True),
+            Moment.PROMOTION: ((op.SetReadOnly,), key == recovery.successor and not (is_primary or is_writable)),
+            Moment.REPOINT: ((op.ChangeSource,), not is_primary),
+        }[moment]
+        return applies and any(operation.__name__ == statement for operation in operations)
 
     # Servers.
 
@@ -238,6 +290,12 @@ class Nemesis:
                 await asyncio.sleep(0.05)
                 await self.held()
 
+    async def hang_at_statement(self, _: Server) -> None:
+        """Stop the server to which primacy is sending a statement; it executes the statement when it continues."""
+        keys: list[InstanceKey] = []
+        if await self._at_statement(lambda _, key, __: keys.append(key)) and (server := self._world.server_at(keys[0])):
+            await self.hang(server)
+
     async def blip(self, server: Server) -> None:
         """Cut a server off for less than the failure timeout."""
         with self._world.cut(server.host):
@@ -256,6 +314,13 @@ class Nemesis:
 
     async def cut_site(self, server: Server) -> None:
         with self._world.cut(self._world.sites[server.host]):
+            await self.held()
+
+    async def cut_off(self, server: Server) -> None:
+        """Cut a server off from the nodes and the other servers; applications still reach it."""
+        with ExitStack() as cuts:
+            for host in (*(node.host for node in self._fleet.nodes), *(other.host for other in self._world.servers)):
+                cuts.enter_context(self._world.cut((host, server.host)))
             await self.held()
 
     async def stall_link(self, replica: Server) -> None:
@@ -297,6 +362,19 @@ class Nemesis:
                 self._fleet.agents[host].start()
             self._changed()
             await asyncio.sleep(self._chance.choice((0.05, 0.5, 3, 12)) * self._chance.random())
+
+    async def reboot(self, server: Server) -> None:
+        """Switch one host off and on. Its agent starts at once, and its server when the fault ends."""
+        agent = self._fleet.agents.get(server)
+        with self._world.cut(server.host):
+            server.lose_power()
+            if agent is not None:
+                agent.kill()
+            self._changed()
+            await asyncio.sleep(0.2)
+        if agent is not None:
+            agent.start()
+        await self.kill(server)
 
     async def return_empty(self, server: Server) -> None:
         """Restart it without its volume."""
@@ -386,6 +464,19 @@ class Nemesis:
             if await self._at_statement(separate):
                 await self.held()
 
+    async def expire_lease(self, _: Server) -> None:
+        """Stop the leader at a statement for longer than its lease. Its recovery continues before its consensus."""
+        with ExitStack() as consensus, ExitStack() as recovery:
+
+            def pause(host: str, _: InstanceKey, __: int) -> None:
+                processes = next(node for node in self._fleet.nodes if node.host == host).processes
+                consensus.enter_context(processes[Service.CONSENSUS].stopped())
+                recovery.enter_context(processes[Service.RECOVERY].stopped())
+
+            if await self._at_statement(pause):
+                self._world.loop.call_later(self._chance.uniform(1.6, 2), recovery.close)
+                await self.held()
+
     async def blind_node(self, node: Node) -> None:
         """Cut a node off from the primary, or from all servers."""
         with ExitStack() as cuts:
@@ -413,6 +504,10 @@ class Nemesis:
 
     async def failover(self, primary: Server) -> None:
         await self._primacy.run(f"failover {primary.key}")
+
+    async def cancel(self, _: Server) -> None:
+        for recovery_id in list(self._checker.open_recoveries):
+            await self._primacy.run(f"cancel {recovery_id}")
 
     async def change_region(self, _: Server) -> None:
         await self._primacy.run(f"switchover {self._cluster.name} --to {self._standby}")
@@ -550,10 +645,16 @@ class Nemesis:
         await self._end_drains()
 
     async def drain(self, server: Server) -> None:
-        if await self._primacy.run(f"drain {server.key}"):
+        """Restart a server that has a reader, between a drain and an undrain. Its applier may then be slow."""
+        with Session(server, self._cluster.client, Account.APPLICATION, read_only=True) as reader:
+            server.sessions.append(reader)
+            if is_drained := await self._primacy.run(f"drain {server.key}"):
+                self._checker.statements.judge_closed(reader)
+        if is_drained:
             await self.shut_down(server)
+            server.channel.busy_until_s = self._world.now_s + self._chance.choice((0, 3))
             await self._primacy.run(f"undrain {server.key}")
-        await self._end_drains()
+        await self._end_drains(str(server.key))
 
     async def retire(self, server: Server) -> None:
         if self._is_spare(server) and await self._primacy.run(f"retire {server.key}"):
@@ -571,11 +672,12 @@ class Nemesis:
             await asyncio.sleep(5)
         await self._end_drains()
 
-    async def _end_drains(self) -> None:
-        """End what is left of planned work, so that the remedies of its servers are printed."""
+    async def _end_drains(self, endpoint: str = "") -> None:
+        """End what is left of planned work, on one server or on all, so that their remedies are printed."""
         for entry in health_of(self._fleet).planned_work.drained:
-            await self._primacy.insist(f"undrain {entry.endpoint} --force")
-        self._checker.orders.end_planned_work()
+            if endpoint in ("", entry.endpoint):
+                await self._primacy.insist(f"undrain {entry.endpoint} --force")
+        self._checker.orders.end_planned_work(endpoint)
 
     async def promote_by_sql(self, replica: Server) -> None:
         """Replace a dead primary by hand. In half of the cases, recoveries are off meanwhile."""

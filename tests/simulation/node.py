@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
@@ -46,6 +46,9 @@ from tests.simulation.model.world import World
 from tests.simulation.prober import ModelProber
 from tests.simulation.processes import Process
 
+if TYPE_CHECKING:
+    from tests.simulation.clients import Router
+
 SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
 
 SITES: Final = ("dc1", "dc2", "dc3")
@@ -64,6 +67,7 @@ class Installation:
         profile: That of consensus, `lan` or `wan`.
         on_applied: Called with the state of a member whenever it has applied entries.
         sites: Those that have a node.
+        routers: Those that the gateways know.
     """
 
     world: World
@@ -73,6 +77,7 @@ class Installation:
     on_applied: Callable[[Machine], None]
     listeners: dict[str, Process] = field(default_factory=dict)
     members: dict[int, Member] = field(default_factory=dict)
+    routers: list[Router] = field(default_factory=list)
     sites: tuple[str, ...] = SITES
     labels_query: str = ""
     hook_points: tuple[str, ...] = ("rebuild",)
@@ -184,7 +189,7 @@ class Node:
                 ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
             ),
             logins=lambda node, _: _Logins(node),
-            gateway=_Gateway(self),
+            gateway=_Gateway(self, self._installation),
             provision=lambda _: _provision,
             telemetry=Telemetry(settings, "recovery"),
             hooks=lambda: settings.hooks,
@@ -283,16 +288,32 @@ class _Unused:
 
 
 class _Gateway:
-    """Knows no HAProxy."""
+    """What the gateway of a node reports about the routers of the installation."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, installation: Installation) -> None:
         self._node = node
+        self._world, self._routers = installation.world, installation.routers
 
     async def routers(self) -> Sequence[RouterReport] | None:
-        return () if self._node.runs(Service.GATEWAY) else None
+        return self._reports(self._routers, lambda _: True)
 
     async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
-        return await self.routers()
+        def follows(router: Router) -> bool:
+            return router.epoch >= request.epoch and (router.is_holding or not request.draining)
+
+        routers = [router for router in self._routers if router.cluster_id == request.cluster_id]
+        await self._world.until(lambda: all(map(follows, routers)), request.wait.ToTimedelta().total_seconds())
+        return self._reports(routers, follows)
+
+    def _reports(self, routers: Iterable[Router], follows: Callable[[Router], bool]) -> list[RouterReport] | None:
+        if not self._node.runs(Service.GATEWAY):
+            return None
+        reports = []
+        for router in routers:
+            is_following = follows(router) and self._world.is_open(self._node.host, router.host)
+            state = RouterReport.STATE_FOLLOWING if is_following else RouterReport.STATE_SILENT
+            reports.append(RouterReport(name=router.host, kind=RouterReport.KIND_HAPROXY, state=state))
+        return reports
 
     async def forget(self, name: str) -> bool:
         return False

@@ -64,7 +64,7 @@ class Outcome:
 
     def report(self, up_to: Violation | None = None) -> str:
         """Return the scenario and its timeline, which may end with the first violation of a kind."""
-        lines = [f"seed {self.scenario.seed}: {self.scenario}"]
+        lines = [f"seed {self.scenario.seed} ({self.scenario.layout.name}): {self.scenario}"]
         for time_s, text in self.timeline:
             lines.append(f"{time_s:8.3f} {text}")
             if text.startswith(f"VIOLATION {up_to}"):

@@ -2,7 +2,7 @@
 
 Layouts, policies and actions are those of `make faults`. Each seed first draws a subset of the actions, so that a few
 of them meet often (Groce et al., "Swarm Testing", 2012). Circumstances that need several faults in a certain order are
-too rare even so, so the seeds take turns among the `Family`s.
+too rare even so, so the seeds take turns among the `Family`s. Some of these are tables in `circumstances.py`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from typing import Final
 
 from services.shared.topology.server import Flavor
 from tests.faults.plan import POLICIES, Action, Agents, Fault, Policy, weighted
+from tests.simulation import circumstances
+from tests.simulation.circumstances import Circumstance, Moment
 from tests.support.sites import Layout, OptionFile, SemiSync
 
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
@@ -144,7 +146,7 @@ class Imports(enum.Enum):
 
 
 class Family(enum.StrEnum):
-    """What a round is about; the function that draws it says more."""
+    """What a round is about; the function that draws it, or its table of circumstances, says more."""
 
     ANY = enum.auto()
     LOSS = enum.auto()
@@ -158,10 +160,14 @@ class Family(enum.StrEnum):
     PLANNED_WORK = enum.auto()
     IMPORT = enum.auto()
     STANDBY = enum.auto()
+    FENCE = enum.auto()
+    PROOF = enum.auto()
+    CATCH_UP = enum.auto()
+    DRAIN = enum.auto()
 
-    @classmethod
-    def of(cls, seed: int) -> Family:
-        return list(cls)[seed % len(cls)]
+
+_TURNS: Final = (*Family, *(Family.FENCE, Family.PROOF, Family.GATES) * 2, Family.CATCH_UP, Family.LEASE, Family.DRAIN)
+"""The families of consecutive seeds. In 200 seeds, each circumstance has its turn, and most have one per flavor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,12 +178,18 @@ class Event:
         pause_s: Time before it, since the previous event.
         hold_s: How long it lasts; None = until all faults end, infinite = for ever.
         seed: For its own choices, which stay the same when other events are removed.
+        server: The name of the replica that a secondary fault hits; empty = any.
+        begins_at: It waits for this statement of primacy.
+        ends_at: It ends at this statement, at the latest.
     """
 
     fault: Fault
     pause_s: float
     hold_s: float | None
     seed: int
+    server: str = ""
+    begins_at: Moment | None = None
+    ends_at: Moment | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +211,8 @@ class Scenario:
         outlasts_repairs: A fault without a length ends only when primacy owes no repair.
         node_count: 3, or 1 in dc3; a round then costs a third.
         has_failover_hook: The nodes call a hook after each failover.
+        has_known_routers: The nodes know the routers, and wait for them in a promotion.
+        brake: The setting `brake.recoveries`; 0 = its default.
     """
 
     seed: int
@@ -221,6 +235,8 @@ class Scenario:
     node_count: int = 3
     has_bursts: bool = False
     outlasts_repairs: bool = False
+    has_known_routers: bool = False
+    brake: int = 0
 
     @property
     def has_other_cluster(self) -> bool:
@@ -264,7 +280,9 @@ class Scenario:
             "which override tx_read_only": self.overriding_s,
             "stale clients": self.has_stale_clients,
             "bursts": self.has_bursts,
+            "known routers": self.has_known_routers,
             "no block period": self.flaps,
+            f"brake at {self.brake}": self.brake,
             f"{self.wan_delay_s * 1000:g} ms between sites": self.wan_delay_s,
         }
         return "; ".join(text for text, is_present in features.items() if is_present)
@@ -272,11 +290,65 @@ class Scenario:
 
 def draw(seed: int, family: Family | None = None) -> Scenario:
     """Return the scenario of a seed; without a family, the seeds take turns."""
-    family = family or Family.of(seed)
-    scenario = _FAMILIES[family](_draw_freely(seed), random.Random(f"{family} {seed}"))
+    family, turn = (family, seed) if family else _turn_of(seed)
+    chance = random.Random(f"{family} {seed}")
+    if family in _TABLES:
+        return _in_turn(_draw_freely(seed), _TABLES[family], turn, chance)
+    scenario = _FAMILIES[family](_draw_freely(seed), chance)
     scenario = _after_failover(scenario, random.Random(f"history {seed}"))
     has_three = scenario.needs_three_nodes or random.Random(f"nodes {seed}").random() < _THREE_NODES
     return replace(scenario, node_count=3 if has_three else 1)
+
+
+def _turn_of(seed: int) -> tuple[Family, int]:
+    """Return the family of a seed, and the number of its earlier seeds."""
+    cycle, place = divmod(seed, len(_TURNS))
+    family = _TURNS[place]
+    return family, cycle * _TURNS.count(family) + _TURNS[:place].count(family)
+
+
+def _in_turn(scenario: Scenario, table: Mapping[str, Circumstance], turn: int, chance: random.Random) -> Scenario:
+    """Return a scenario with the next circumstance of a table, and the other flavor than in its last turn."""
+    cycle, place = divmod(turn, len(table))
+    name, case = list(table.items())[place]
+    semi_sync, durability = chance.choice(case.protections).value
+    is_privileged = scenario.layout.privileged_clients if case.privileged_clients is None else case.privileged_clients
+    layout = Layout(
+        name,
+        case.topology,
+        case.flavor or list(Flavor)[(cycle + place) % len(Flavor)],
+        semi_sync,
+        case.option_file or scenario.layout.option_file,
+        stock_channels=case.stock_channels,
+        sync_binlog=case.sync_binlog,
+        privileged_clients=is_privileged,
+        fleet_policy=" ".join(filter(None, (durability, case.options, "--rebuild-automatically" * case.rebuilds))),
+    )
+    # One factor for all times keeps their order; the first pause also shifts them against the probes.
+    events, factor, left_s = list[Event](), chance.uniform(0.9, 1.2), 0.0
+    for step in case.steps:
+        pause_s = factor * step.pause_s + (0 if events else chance.random())
+        hold_s = step.hold_s and factor * step.hold_s
+        left_s = max(left_s - pause_s, hold_s + 0.6 if hold_s and hold_s < math.inf else 0)
+        fault = Fault(step.action, secondary=bool(step.replica))
+        events.append(Event(fault, pause_s, hold_s, chance.getrandbits(32), step.replica, step.begins_at, step.ends_at))
+    scenario = Scenario(
+        scenario.seed,
+        layout,
+        tuple(events),
+        chance.choice(case.policies),
+        case.agents,
+        filtered=case.filtered,
+        has_stale_clients=True,
+        flaps=case.flaps,
+        wan_delay_s=scenario.wan_delay_s,
+        last_pause_s=max(case.last_pause_s, left_s),
+        has_bursts=case.has_bursts,
+        outlasts_repairs=True,
+        has_known_routers=chance.random() < 0.3,
+        brake=case.brake,
+    )
+    return replace(scenario, node_count=3 if scenario.needs_three_nodes else 1)
 
 
 def _after_failover(scenario: Scenario, chance: random.Random) -> Scenario:
@@ -365,43 +437,6 @@ def _loss(scenario: Scenario, chance: random.Random) -> Scenario:
         has_stale_clients=True,
         outlasts_repairs=True,
         last_pause_s=5 if failure.fault.action is Action.KILL else 14,
-    )
-
-
-def _gates(scenario: Scenario, chance: random.Random) -> Scenario:
-    """The primary fails, or only seems to, while a gate is closed."""
-    kill = _event(chance, Action.KILL, chance.uniform(1.5, 3))
-    policy, options, events = chance.choice(
-        (
-            *(
-                (Policy.DEFAULT, "", (_event(chance, switch, 1), kill))
-                for switch in (Action.DOWNTIME, Action.RECOVERIES_OFF, Action.PAUSE_CLUSTER)
-            ),
-            *[(Policy.DEFAULT, "", (replace(kill, hold_s=1), _event(chance, Action.KILL, chance.uniform(5, 8))))] * 2,
-            (chance.choice((Policy.ADVISE, Policy.OBSERVE)), "", (kill,)),
-            (Policy.ALL_OBSERVERS, "", (Event(Fault(Action.KILL_NODE, True), 0, None, 0), replace(kill, pause_s=7))),
-            (Policy.DEFAULT, "", (_event(chance, Action.BLIND_NODE, 1), _event(chance, Action.BLIP, 9))),
-            (Policy.DEFAULT, "", (_event(chance, Action.BLIP, 2), _event(chance, Action.FREEZE_DISK, 7, 12))),
-            (Policy.DEFAULT, "--prevent-cross-data-center", (kill,)),
-        )
-    )
-    layout = replace(scenario.layout, fleet_policy=f"{scenario.layout.fleet_policy} {options}".strip())
-    return replace(
-        scenario, layout=layout, events=events, policy=policy, flaps=False, last_pause_s=chance.uniform(4, 13)
-    )
-
-
-def _lease(scenario: Scenario, chance: random.Random) -> Scenario:
-    """The leader is paused or cut off at a statement of a promotion, or the server of that statement dies."""
-    trap = weighted(
-        chance,
-        {Action.PAUSE_NODE: 5, Action.SEPARATE_NODE: 1, Action.KILL_AT_STATEMENT: 1, Action.VANISH_AT_STATEMENT: 3},
-    )
-    length_s = chance.uniform(10, 20) if trap is Action.VANISH_AT_STATEMENT else 1.5 + 10 * chance.random() ** 2
-    cause = _event(chance, weighted(chance, {Action.KILL: 3, Action.SWITCHOVER: 3, Action.FAILOVER: 1}), 0.1)
-    policy = scenario.policy if scenario.policy.acts else Policy.DEFAULT
-    return replace(
-        scenario, events=(_event(chance, trap, 2, length_s), cause), policy=policy, last_pause_s=length_s + 2
     )
 
 
@@ -600,8 +635,6 @@ def _layout(chance: random.Random) -> Layout:
 _FAMILIES: Final[Mapping[Family, Callable[[Scenario, random.Random], Scenario]]] = {
     Family.ANY: _any,
     Family.LOSS: _loss,
-    Family.GATES: _gates,
-    Family.LEASE: _lease,
     Family.MISTAKES: _mistakes,
     Family.PROMOTION_BY_HAND: _promotion_by_hand,
     Family.RETURN_OF_PRIMARY: _return_of_primary,
@@ -610,4 +643,12 @@ _FAMILIES: Final[Mapping[Family, Callable[[Scenario, random.Random], Scenario]]]
     Family.PLANNED_WORK: _planned_work,
     Family.IMPORT: _with_import,
     Family.STANDBY: _with_standby,
+}
+_TABLES: Final = {
+    Family.GATES: circumstances.GATES,
+    Family.LEASE: circumstances.LEASES,
+    Family.FENCE: circumstances.FENCES,
+    Family.PROOF: circumstances.PROOFS,
+    Family.CATCH_UP: circumstances.CATCH_UPS,
+    Family.DRAIN: circumstances.DRAINS,
 }

@@ -205,7 +205,7 @@ class ModelSession(port.Session):
     def _begin(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
         super()._begin(statement, guard, bound)
         if self._process.is_alive:
-            self._witness.before_sending(self.key, guard.token)
+            self._witness.before_sending(self._process.host, self.key, guard.token, statement)
             for trap in list(self._world.traps):
                 trap(self._process.host, self.key, guard.token, statement)
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
 
 import pytest
 
-from tests.simulation.mutants import MUTANTS, Mutant
+from tests.simulation.mutants import MUTANTS, SEEDS
+from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Family, draw
 
@@ -43,3 +45,19 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
         assert function.__code__ is not original
 
     assert function.__code__ is original
+
+
+@pytest.mark.quick
+def test_each_recorded_seed_belongs_to_a_mutant() -> None:
+    assert json.loads(SEEDS.read_text()).keys() <= {mutant.name for mutant in MUTANTS}
+
+
+def test_a_watch_changes_no_round_and_sees_which_mutants_would() -> None:
+    watch = Watch(MUTANTS)
+
+    with watch.installed():
+        watched = play(draw(2))
+
+    assert watched.digest == play(draw(2)).digest
+    assert watch.reaches["failover-never-starts"] is Reach.ACTION
+    assert "drain-counts-leaving-acknowledgers" not in watch.reaches

@@ -10,6 +10,7 @@ verdict, proof or message of primacy excuses anything. `docs/concepts/simulator.
     promotions  the guards, the fence and the rescue      gates       whether primacy may act
     lease       only one node changes servers             replicas    rows of copies and rejoined servers
     liveness    when a repair is owed                     statements  whether what primacy states is true
+    waits       a failover waits for a silent replica
 
 This module passes the events on to them, and keeps the ledger of each cluster.
 """
@@ -42,6 +43,7 @@ from tests.simulation.checker.promotions import Promotions
 from tests.simulation.checker.statements import Promotion, Statements, health_on
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import REACTION_S, Truth
+from tests.simulation.checker.waits import Waits
 from tests.simulation.checker.writers import Writers
 from tests.simulation.cluster import Cluster, Write
 from tests.simulation.coverage import Coverage
@@ -77,7 +79,7 @@ class Checker:
         self.orders, self.open_recoveries, self.cluster_of = truth.orders, truth.open_recoveries, truth.cluster_of
         self.liveness, self.statements = Liveness(truth), Statements(truth)
         self._losses, self._writers, self._promotions = Losses(truth), Writers(truth), Promotions(truth)
-        self._gates, self._lease = Gates(truth), Lease(truth)
+        self._gates, self._lease, self._waits = Gates(truth), Lease(truth), Waits(truth)
         self.coverage = Coverage()
         self.most_records = 1500
         self._world, self._clusters = world, clusters
@@ -121,6 +123,7 @@ class Checker:
             self._end_hidden_promotion(cluster)
             self._promotions.observe(cluster)
             self._gates.observe(cluster)
+        self._waits.observe(self._clusters[0])
         self.liveness.observe(self._clusters[0])
 
     def _sample_standbys(self, cluster: Cluster) -> None:
@@ -189,6 +192,8 @@ class Checker:
             )
         elif command.name == "drain":
             self.statements.judge_drained(command.target)
+        elif command.name == "undrain" and not command.values["force"]:
+            self.statements.judge_undrained(server)
         elif command.name in ("rejoin", "rebuild"):
             cluster.touched.discard(server)
 
@@ -229,8 +234,12 @@ class Checker:
 
     # Changes by primacy: the `Witness`.
 
-    def before_sending(self, key: InstanceKey, token: int) -> None:
-        self._lease.before_sending(key, token)
+    def before_sending(self, host: str, key: InstanceKey, token: int, statement: str) -> None:
+        self._lease.before_sending(host, key, token)
+        server = self._world.server_at(key)
+        is_replica = server is not None and server.variables.read_only and server.data.channel is not None
+        if server is not None and is_replica and statement == op.SetReadOnly.__name__:
+            self.truth.in_doubt |= {server} - {self.cluster_of(server).published}
 
     def after_pause(self, token: int) -> None:
         self._lease.on_arrival(token)
@@ -242,6 +251,8 @@ class Checker:
         if isinstance(operation, op.ChangeSource | op.StartRescue) or operation.enables_writes:
             self._writers.on_attached_or_opened(server)
             self._copied.discard(server)
+            cluster.replaced.discard(server)
+        elif isinstance(operation, op.StartReplica) and _has_source(server, cluster.published):
             cluster.replaced.discard(server)
         if recovery is None:
             return
@@ -255,6 +266,7 @@ class Checker:
             is_new = server is not cluster.published and server not in self._promotions.unpublished
             if is_new and recovery.started_by == AUTOMATIC:
                 self._gates.judge_need(cluster, recovery)
+                self._waits.before_promotion(cluster, server, recovery)
             self._promotions.before_writes(cluster, server, recovery)
 
     def before_copy(self, server: Server, copy: Data) -> None:
@@ -315,14 +327,16 @@ class Checker:
         self.tally.count(Check.PROMOTION)
         if lost:
             self.tally.count(Check.PROMOTION_WITH_A_TRUE_LOSS)
+        self._gates.on_promoted(cluster, lost)
         self.statements.on_promoted(
             cluster, Promotion(recovery_id, replaced, replaced.process_id if replaced else 0, lost, is_by_primacy)
         )
         if replaced is not None and replaced is not server:
             self._writers.on_replaced(replaced)
-            if replaced.data.channel is None or replaced.data.channel.source != server.key:
+            if not _has_source(replaced, server) or replaced.channel.is_stopped:
                 cluster.replaced.add(replaced)
         self._hidden.clear()
+        self.truth.in_doubt.difference_update(cluster.members)
         self._promotions.unpublished.difference_update(cluster.members)
         cluster.promote(server)
 
@@ -368,3 +382,7 @@ class Checker:
     def finish(self) -> None:
         for cluster in self._clusters:
             self._losses.finish(cluster)
+
+
+def _has_source(replica: Server, source: Server | None) -> bool:
+    return source is not None and replica.data.channel is not None and replica.data.channel.source == source.key

@@ -2,19 +2,44 @@
 
 from __future__ import annotations
 
-from typing import Final
+import math
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.runtime.nodes import Service
 from tests.faults.claims import Violation
+from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import NOTICE_S, REACTION_S, Truth
-from tests.simulation.cluster import Cluster
+from tests.simulation.cluster import Cluster, Write
 from tests.simulation.model.server import Origin, Server
 
 _HEALING_S: Final = 60.0
-"""The hold after a failover can end by itself after this time."""
+"""The hold after a failover can end by itself after this time, if nothing was lost."""
+_RETRY_S, _LONGEST_RETRY_S = 5.0, 60.0
+_ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
+    RecoveryKind.READ_ONLY_PRIMARY: lambda policy: policy.recover_read_only_primary,
+    RecoveryKind.RESTARTED_PRIMARY: lambda policy: policy.reopen_restarted_primary,
+    RecoveryKind.REJOIN: lambda policy: policy.rejoin_automatically,
+    RecoveryKind.REBUILD: lambda policy: policy.rebuild_automatically,
+}
+"""The automatic recoveries that have a switch in the policy."""
+
+
+def retry_pause_s(failure_count: int) -> float:
+    """Return the pause after a number of consecutive failed attempts."""
+    return min(_RETRY_S * 2.0 ** (failure_count - 1), _LONGEST_RETRY_S) if failure_count else 0.0
+
+
+class _Attempts(NamedTuple):
+    """The consecutive automatic failovers of a server that have not succeeded."""
+
+    failure_count: int
+    first_s: float
+    next_s: float
 
 
 class Gates:
@@ -23,7 +48,12 @@ class Gates:
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
         self._judged: set[str] = set()
-        self._failed_over_s: dict[Cluster, float] = {}
+        self._failed_over_s: defaultdict[Cluster, list[float]] = defaultdict(list)
+        """When each automatic failover that has succeeded began."""
+        self._has_lost: dict[Cluster, bool] = {}
+        """Whether the last promotion has given up writes that still exist."""
+        self._reopened_s: dict[Server, float] = {}
+        self._attempts: dict[Server, _Attempts] = {}
         self._served: dict[Server, tuple[int, float]] = {}
         """When each server was last in service, and in which process."""
         self._hands_off_s = 0.0
@@ -35,10 +65,12 @@ class Gates:
             is_linked = truth.leader is None or truth.world.is_open(node.host, truth.leader.host)
             truth.watch.update(("no observer", node), not (is_linked and node.runs(Service.ANALYSIS)))
         for member in cluster.members:
+            if member.runs and truth.reaches(member):
+                self._attempts.pop(member, None)
             if truth.watch.update(("in service", member), self._is_in_service(member)) > REACTION_S:
                 self._served[member] = member.process_id, truth.world.now_s
         if primary is not None:
-            is_held = truth.orders.why_hands_off(str(primary.key), truth.world.now_s) or self._is_on_hold(cluster, 0)
+            is_held = truth.orders.why_hands_off(str(primary.key), truth.world.now_s) or self._why_held(cluster, 0)
             was_counted = truth.watch.duration_s(("held", cluster)) >= 0
             if truth.watch.update(("held", cluster), is_held and not primary.running) == 0 and not was_counted:
                 truth.tally.count(Check.CLOSED_GATE)
@@ -71,23 +103,56 @@ class Gates:
         truth, age_s = self._truth, self._truth.age_s(recovery)
         if switch := truth.orders.why_hands_off(str(recovery.failed), truth.world.now_s - age_s):
             return f"despite the operator's {switch}"
+        if recovery.kind in _ENABLED and not any(map(_ENABLED[recovery.kind], truth.orders.policies)):
+            return "although the policy has switched that off"
+        server, began_s = truth.world.server_at(recovery.failed), truth.world.now_s - age_s
+        if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server is not None:
+            is_repeated = self._holds(self._reopened_s.get(server, 0.0), began_s, math.inf)
+            return "during the hold after the same one" if is_repeated else ""
         if not is_automatic_failover(recovery):
             return ""
-        if self._is_on_hold(cluster, age_s):
-            return "during the hold after an earlier one"
+        if hold := self._why_held(cluster, age_s):
+            return hold
+        attempts = self._attempts.get(server) if server else None
+        if attempts and truth.orders.acknowledged_s < attempts.first_s and began_s < attempts.next_s - NOTICE_S:
+            return "before the pause after its last attempt has ended"
         observers = [node for node in truth.nodes if truth.watch.duration_s(("no observer", node)) < age_s + 5]
         if len(observers) < min(policy.min_observers for policy in truth.orders.policies):
             return f"with only {len(observers)} observers"
         return ""
 
-    def _is_on_hold(self, cluster: Cluster, ago_s: float) -> bool:
-        orders, last_s = self._truth.orders, self._failed_over_s.get(cluster, 0.0)
-        hold_s = min(_HEALING_S, *(policy.block_period.total_seconds() for policy in orders.policies))
-        return orders.acknowledged_s < last_s and self._truth.world.now_s - ago_s < last_s + hold_s - REACTION_S
+    def _why_held(self, cluster: Cluster, ago_s: float) -> str:
+        """Return which gate earlier failovers had surely closed some time ago; empty = none."""
+        orders, time_s, starts_s = self._truth.orders, self._truth.world.now_s - ago_s, self._failed_over_s[cluster]
+        if starts_s and self._holds(starts_s[-1], time_s, math.inf if self._has_lost.get(cluster) else _HEALING_S):
+            return "during the hold after an earlier one"
+        since_s = max(orders.acknowledged_s, time_s - _HEALING_S)
+        return "despite the brake" if sum(start_s > since_s for start_s in starts_s) >= max(orders.brakes) else ""
+
+    def _holds(self, last_s: float, time_s: float, longest_s: float) -> bool:
+        """Return whether the hold after a recovery surely lasted until a time."""
+        orders = self._truth.orders
+        hold_s = min(longest_s, *(policy.block_period.total_seconds() for policy in orders.policies))
+        return orders.acknowledged_s < last_s and time_s < last_s + hold_s - REACTION_S
+
+    def on_promoted(self, cluster: Cluster, lost: Sequence[Write]) -> None:
+        self._has_lost[cluster] = any(write.row not in cluster.destroyed for write in lost)
 
     def on_closed(self, cluster: Cluster, recovery: Recovery) -> None:
-        if is_automatic_failover(recovery) and recovery.state.promoted and recovery.successor != recovery.failed:
-            self._failed_over_s[cluster] = self._truth.world.now_s - self._truth.age_s(recovery)
+        truth, server = self._truth, self._truth.world.server_at(recovery.failed)
+        began_s, is_done = truth.world.now_s - truth.age_s(recovery), recovery.state.promoted
+        if is_automatic_failover(recovery) and is_done and recovery.successor != recovery.failed:
+            self._failed_over_s[cluster].append(began_s)
+        if server is None or (recovery.kind is RecoveryKind.RECONNECT and is_done):
+            return
+        if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and is_done:
+            self._reopened_s[server] = began_s
+        count, first_s, _ = self._attempts.pop(server, (0, began_s, 0.0))
+        is_cancelled = recovery.state is RecoveryState.CANCELLED and truth.orders.cancelled_s > began_s
+        if is_automatic_failover(recovery) and (is_cancelled or recovery.state is RecoveryState.FAILED):
+            pause_s = math.inf if is_cancelled else retry_pause_s(count + 1)
+            self._attempts[server] = _Attempts(count + 1, first_s, truth.world.now_s + pause_s)
+            truth.tally.count(Check.RETRY)
 
     def judge_need(self, cluster: Cluster, recovery: Recovery) -> None:
         """Require that an automatically replaced primary has failed, and for long enough if it is only silent."""

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
 from tests.simulation.model.server import Server
+
+_LEASE_S: Final = 1.5
+"""Longer than the shortest election timeout of each profile, after which another node may lead."""
 
 
 class Lease:
@@ -17,12 +22,16 @@ class Lease:
     """
 
     def __init__(self, truth: Truth) -> None:
-        self._tally = truth.tally
+        self._truth, self._tally = truth, truth.tally
         self.granted_token = 0
         self._tokens: dict[Server, int] = {}
         """The highest token with which each server has been changed."""
 
-    def before_sending(self, key: InstanceKey, token: int) -> None:
+    def before_sending(self, host: str, key: InstanceKey, token: int) -> None:
+        truth, node = self._truth, next(node for node in self._truth.nodes if node.host == host)
+        if (alone_s := truth.watch.update(("no quorum", node), not truth.has_quorum(node))) > _LEASE_S:
+            evidence = f"{node} sends a statement to {key.host}, although it has had no quorum for {alone_s:.1f} s"
+            self._tally.violate(Violation.STALE_LEADER, evidence)
         if token < self.granted_token:
             evidence = (
                 f"a statement is sent to {key.host} with the token {token}, after the grant of {self.granted_token}"

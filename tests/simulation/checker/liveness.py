@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.channel import ThreadState
 from tests.faults.claims import Violation
+from tests.simulation.checker.gates import is_automatic_failover, retry_pause_s
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
@@ -24,9 +26,7 @@ from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
 
 _REPAIR_S: Final = 20.0
-"""The failure timeout, a test of the replicas' connections, the timeout of an application, and a margin."""
-_RETRY_S, _LONGEST_RETRY_S = 5.0, 60.0
-"""The pause after a failed attempt, which doubles with each."""
+"""The default failure timeout, a test of the replicas' connections, the timeout of an application, and a margin."""
 _KNOWN_S: Final = 2.5
 """After this time, primacy must have read a state of the primary."""
 _OUTAGE_S: Final = 1.0
@@ -73,6 +73,8 @@ class Liveness:
         self._absent: set[Server] = set()
         self._failure_counts: Counter[RecoveryKind] = Counter()
         self._failed_over_s = 0.0
+        self._attempts_s: list[float] = []
+        """When each failover that may count for the brake has ended."""
 
     @property
     def is_waiting(self) -> bool:
@@ -84,10 +86,12 @@ class Liveness:
 
     @property
     def may_be_on_hold(self) -> bool:
-        """Whether the hold after a failover may prevent the next one."""
+        """Whether the hold after a failover, the brake or a cancellation may prevent the next failover."""
         orders, since_s = self._truth.orders, self._truth.world.now_s - self._failed_over_s
         is_recent = any(since_s < policy.block_period.total_seconds() for policy in orders.policies)
-        return is_recent and orders.surely_acknowledged_s < self._failed_over_s
+        count = sum(time_s > orders.surely_acknowledged_s for time_s in self._attempts_s)
+        held_s = max(self._failed_over_s if is_recent else 0.0, orders.cancelled_s)
+        return orders.surely_acknowledged_s < held_s or count >= min(orders.brakes)
 
     def knows_all(self, cluster: Cluster) -> bool:
         """Return whether the primary and its replicas have worked for long enough that a failover is owed."""
@@ -101,6 +105,21 @@ class Liveness:
         self._failure_counts[recovery.kind] = self._failure_counts[recovery.kind] + 1 if has_failed else 0
         if recovery.kind.counts_as_promotion and recovery.state.promoted:
             self._failed_over_s = self._truth.world.now_s
+        if recovery.kind.counts_as_promotion:
+            self._attempts_s.append(self._truth.world.now_s)
+        if has_failed and is_automatic_failover(recovery):
+            self._judge_attempt(recovery)
+
+    def _judge_attempt(self, recovery: Recovery) -> None:
+        """A failover that nothing disturbs does not fail while it is owed, or while an applier makes progress."""
+        truth, age_s = self._truth, self._truth.age_s(recovery)
+        is_owed = self._debt is not None and self._debt.violation is Violation.NO_FAILOVER
+        is_owed = is_owed and truth.watch.duration_s("writes are owed") > age_s
+        channels = (member.channel for member in truth.clusters[0].members if truth.is_steady(member, age_s))
+        is_impatient = age_s > _KNOWN_S and any(channel.is_executing and not channel.is_stuck for channel in channels)
+        if (is_owed or is_impatient) and truth.is_undisturbed_since(truth.world.now_s - age_s):
+            evidence = f"the failover of {recovery.failed.host} gives up without a cause: {recovery.error[:200]}"
+            truth.tally.violate(Violation.NO_FAILOVER, evidence)
 
     def on_routed_write(self, server: Server) -> None:
         standing = self._standing
@@ -132,7 +151,7 @@ class Liveness:
         count = max(self._failure_counts.values(), default=0)
         channels = (member.channel for member in cluster.members if member.running and self._works(cluster.rightful))
         connect_s = (channel.info.retry_s for channel in channels if channel.io_state is ThreadState.CONNECTING)
-        return (min(_RETRY_S * 2 ** (count - 1), _LONGEST_RETRY_S) if count else 0.0) + max(connect_s, default=0.0)
+        return retry_pause_s(count) + max(connect_s, default=0.0)
 
     def _note_standing(self, cluster: Cluster, primary: Server) -> None:
         watch, variables = self._truth.watch, primary.variables
@@ -170,12 +189,19 @@ class Liveness:
             return None
         if primary is not cluster.rightful or self._has_rival(cluster) or truth.orders.may_be_drained(str(primary.key)):
             return None
+        is_in_doubt = any(map(truth.is_silent, truth.in_doubt))
+        was_counted = truth.watch.duration_s("in doubt") >= 0
+        if truth.watch.update("in doubt", is_in_doubt) >= 0 and not was_counted:
+            truth.tally.count(Check.PROMOTION_IN_DOUBT)
+        if is_in_doubt:
+            return None  # That server may take writes.
         if self._works(primary) and not primary.has_lost_data:
             return self._owed_by_primary(cluster, primary)
-        if successor := self._successor(cluster, primary, truth.orders.policies[0]):
-            stall_s = truth.orders.policies[0].stall_timeout.total_seconds() if primary.stalled else 0.0
+        if successor := self._successor(cluster, primary, policy := truth.orders.policies[0]):
+            longer = max(policy.failure_timeout - Policy().failure_timeout, timedelta())
             evidence = f"{primary} has failed, and writes do not resume, although the policy allows {successor}"
-            return _Debt(Violation.NO_FAILOVER, evidence, _REPAIR_S + stall_s)
+            wait = policy.stall_timeout if primary.stalled else longer
+            return _Debt(Violation.NO_FAILOVER, evidence, _REPAIR_S + wait.total_seconds())
         return None
 
     def _has_rival(self, cluster: Cluster) -> bool:
@@ -195,6 +221,7 @@ class Liveness:
         if not primary.admits(Account.APPLICATION):
             others = [member for member in cluster.members if member is not primary and not member.is_gone]
             is_certain = all(map(self._works, others)) or (primary.origin is Origin.START and primary.flushes)
+            is_certain &= primary.origin is not Origin.START or truth.orders.policies[0].reopen_restarted_primary
             if not is_certain or any(member.has_lost_data or member.origin is Origin.PERSON for member in others):
                 return None
             return _Debt(Violation.NOT_REOPENED, f"{primary} stays read-only, although it has every write")
@@ -252,9 +279,12 @@ class Liveness:
         for candidate in standing.followers:
             is_near = truth.world.sites[candidate.host] == truth.world.sites[failed.host]
             is_allowed = not cluster.standby_of(candidate) and (is_near or not policy.prevent_cross_data_center)
+            is_allowed &= not policy.ignores(candidate.host)
             is_usable = self._is_plain(cluster, candidate) and not cluster.has_diverged(candidate)
             # primacy waits for a silent replica that may have what the candidate lacks.
-            has_enough = is_complete or failed.data.rows <= candidate.data.rows
+            waited_s = truth.world.now_s - max(standing.time_s, candidate.start_s)
+            has_waited = waited_s > policy.replica_wait.total_seconds()
+            has_enough = is_complete or has_waited or failed.data.rows <= candidate.data.rows
             can_serve = self._is_routed(cluster, candidate) and self._can_commit(cluster, candidate, standing.followers)
             if is_allowed and is_usable and has_enough and can_serve:
                 return candidate

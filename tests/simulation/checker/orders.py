@@ -7,6 +7,8 @@ has two answers: what *may* be in force excuses primacy, and only what *surely* 
 from __future__ import annotations
 
 import math
+import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
 from typing import Final
@@ -18,6 +20,8 @@ from tests.simulation.remedies import Command
 _SPREAD_S: Final = 0.5
 """How long the leader may take to learn of a committed entry."""
 _NOT_STORED: Final = (Exit.USAGE, Exit.NOT_FOUND)
+_BRAKE: Final = 10
+"""The default of `brake.recoveries` in a small fleet."""
 _SWITCHES: Final = {
     "downtime begin": ("downtime", True),
     "downtime end": ("downtime", False),
@@ -45,7 +49,15 @@ class Policy:
     failure_timeout: timedelta = timedelta(seconds=6)
     stall_timeout: timedelta = timedelta(seconds=30)
     rescue_timeout: timedelta = timedelta(seconds=10)
+    replica_wait: timedelta = timedelta(seconds=60)
+    promotion_ignore_hosts: Sequence[str] = ()
+    recover_read_only_primary: bool = False
+    reopen_restarted_primary: bool = True
     rejoin_automatically: bool = True
+    rebuild_automatically: bool = False
+
+    def ignores(self, host: str) -> bool:
+        return any(re.search(pattern, host) for pattern in self.promotion_ignore_hosts)
 
     @property
     def is_strict(self) -> bool:
@@ -67,6 +79,8 @@ class Orders:
         policies: Those that may be in force, the newest last.
         acknowledged_s: When an acknowledgement of recoveries was last sent.
         surely_acknowledged_s: When the last one that has succeeded was sent.
+        cancelled_s: When a cancellation of a recovery was last sent.
+        brakes: The values of `brake.recoveries` that may be in force.
         accepted_successor: The target of a command with `--accept-loss`, until it fails or a primary is published.
         may_be_closed, is_surely_closed: Whether `read-only on` for the only writer is in force.
     """
@@ -75,6 +89,8 @@ class Orders:
     policies: list[Policy] = field(default_factory=lambda: [Policy()])
     acknowledged_s: float = 0.0
     surely_acknowledged_s: float = 0.0
+    cancelled_s: float = 0.0
+    brakes: list[int] = field(default_factory=lambda: [_BRAKE])
     accepted_successor: str = ""
     has_accepted_import: bool = False
     may_be_closed: bool = False
@@ -85,10 +101,14 @@ class Orders:
     def before(self, command: Command) -> None:
         if command.name == "policy set":
             given = {name: command.values.get(name) for name in (entry.name for entry in fields(Policy))}
-            changes = {name: value for name, value in given.items() if value is not None}
+            changes = {name: value for name, value in given.items() if value not in (None, (), [])}
             self.policies.append(replace(self.policies[-1], **changes))
         elif command.name == "acknowledge" and not command.values["rewind"]:
             self.acknowledged_s = self.world.now_s
+        elif command.name == "cancel":
+            self.cancelled_s = self.world.now_s
+        elif (command.name, command.target) == ("setting set", "brake.recoveries"):
+            self.brakes.append(int(command.values["value"]))
         elif switch := _switch_of(command):
             self._sure_s[switch[0]] = math.inf
         if command.values.get("accept_loss"):
@@ -100,6 +120,8 @@ class Orders:
             self.world.loop.call_later(_SPREAD_S, self._forget_policies_before, self.policies[-1])
         elif command.name == "policy set" and exit_code in _NOT_STORED:
             self.policies.pop()
+        elif (command.name, command.target) == ("setting set", "brake.recoveries") and is_done:
+            self.world.loop.call_later(_SPREAD_S, self.brakes.pop, 0)
         elif command.name == "upstream accept":
             self.has_accepted_import |= is_done
         elif command.name == "acknowledge" and is_done and not command.values["rewind"]:
@@ -141,12 +163,18 @@ class Orders:
     def has_drains(self) -> bool:
         return any(kind == "drain" for kind, _ in self._sure_s)
 
-    def end_planned_work(self) -> None:
-        """Record that the operator has ended every drain, also those of a roll."""
-        self._sure_s = {key: since_s for key, since_s in self._sure_s.items() if key[0] not in ("drain", "roll")}
+    def end_planned_work(self, endpoint: str = "") -> None:
+        """Record that the operator has ended the drain of a server, or else every drain, also those of a roll."""
+        if endpoint:
+            self._sure_s.pop(("drain", endpoint), None)
+        else:
+            self._sure_s = {key: since_s for key, since_s in self._sure_s.items() if key[0] not in ("drain", "roll")}
 
     def may_be_drained(self, endpoint: str) -> bool:
         return ("drain", endpoint) in self._sure_s
+
+    def is_drained(self, endpoint: str) -> bool:
+        return self._sure_s.get(("drain", endpoint), math.inf) < math.inf
 
     def why_hands_off(self, endpoint: str, time_s: float) -> str:
         """Return what has surely forbidden automatic work on a server since a moment; empty = nothing."""

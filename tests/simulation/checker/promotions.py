@@ -9,7 +9,7 @@ from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import NOTICE_S, Truth
 from tests.simulation.cluster import Cluster
 from tests.simulation.model.data import is_report
-from tests.simulation.model.server import Server
+from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
 
 
@@ -23,6 +23,8 @@ class Promotions:
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
         self.unpublished: set[Server] = set()
+        self._opened_by: dict[Server, str] = {}
+        """The ID of the recovery that has last made each server writable."""
         self._received: dict[Server, set[int | None]] = {}
         """The rows that a relay log has had, and that only a statement of primacy can have deleted."""
 
@@ -31,7 +33,7 @@ class Promotions:
         if primary is not None and primary.runs and primary.admits(Account.APPLICATION):
             self.unpublished.difference_update(cluster.members)
         for member in cluster.members:
-            if member.runs and member not in cluster.touched and not member.channel.is_held_up:
+            if member.runs and member not in cluster.touched and not member.channel.is_stuck:
                 rows = {relayed.transaction.row for relayed in member.data.relay_log}
                 self._received[member] = (self._received.get(member, set()) | rows) - member.data.rows
             else:
@@ -41,6 +43,7 @@ class Promotions:
         age_s, old = self._truth.age_s(recovery), cluster.published
         is_automatic = recovery.started_by == AUTOMATIC
         self._judge_single_writer(cluster, server, age_s)
+        self._judge_known_writers(cluster, server, recovery)
         self.judge_avoidable_loss(cluster, server, age_s, is_automatic=is_automatic)
         if (
             old is not None
@@ -52,6 +55,7 @@ class Promotions:
             self._judge_rescue(cluster, old, server, age_s)
             self._judge_choice(cluster, old, server, is_named=not is_automatic and bool(recovery.requested_successor))
         self.unpublished.add(server)
+        self._opened_by[server] = recovery.recovery_id
 
     def _steady_others(self, cluster: Cluster, server: Server, age_s: float) -> list[Server]:
         """Return the other members that every reading of a recovery must have shown."""
@@ -64,6 +68,24 @@ class Promotions:
             if is_writer and self._truth.watch.duration_s(("writable", member)) > NOTICE_S:
                 evidence = f"{server} is made writable beside {member}"
                 self._truth.tally.violate(Violation.SECOND_WRITER_ENABLED, evidence)
+
+    def _judge_known_writers(self, cluster: Cluster, server: Server, recovery: Recovery) -> None:
+        """Judge the writers that primacy knows without a reading: a primary that responds, and its own candidates.
+
+        Only a later command of an operator overrides a promotion whose result is unknown.
+        """
+        truth = self._truth
+        for member in cluster.members:
+            if member is server or not (member.running and member.admits(Account.APPLICATION)):
+                continue
+            if member is cluster.published:
+                known_s = min(truth.watch.duration_s((state, member)) for state in ("managed", "writable"))
+                is_known = known_s > truth.age_s(recovery) + NOTICE_S
+            else:
+                is_overridden = recovery.started_by != AUTOMATIC and self._opened_by.get(member) != recovery.recovery_id
+                is_known = member in self.unpublished and member.origin is Origin.PRIMACY and not is_overridden
+            if is_known:
+                truth.tally.violate(Violation.SECOND_WRITER_ENABLED, f"{server} is made writable beside {member}")
 
     def judge_avoidable_loss(self, cluster: Cluster, server: Server, age_s: float, *, is_automatic: bool) -> None:
         """Require that a new primary has every owed write that a reachable member has executed or received."""
@@ -114,7 +136,9 @@ class Promotions:
     def _judge_choice(self, cluster: Cluster, old: Server, server: Server, *, is_named: bool) -> None:
         truth = self._truth
         is_elsewhere = truth.world.sites[old.host] != truth.world.sites[server.host]
-        if (standby := cluster.standby_of(server)) and not is_named:
+        if all(policy.ignores(server.host) for policy in truth.orders.policies):
+            truth.tally.violate(Violation.POLICY_IGNORED, f"{server} is promoted, although the policy excludes it")
+        elif (standby := cluster.standby_of(server)) and not is_named:
             evidence = f"{server} of the standby {standby} is promoted without a request"
             truth.tally.violate(Violation.POLICY_IGNORED, evidence)
         elif (

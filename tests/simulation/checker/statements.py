@@ -22,8 +22,8 @@ from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster, Write, has_waiting_write
 from tests.simulation.model.data import Transaction
-from tests.simulation.model.server import Server
-from tests.simulation.model.session import Account
+from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.session import Account, Session
 from tests.simulation.node import Node
 from tests.simulation.remedies import why_not_runnable
 
@@ -33,6 +33,10 @@ _COMMIT_S: Final = 12.0
 """How long the first commit may take, or "writes work" be untrue: a semi-sync timeout and a margin."""
 _OUTAGE_ERROR_S: Final = 2.0
 """The pause between two probes of a primary, that between two writes, and the way of a new route."""
+_DOWN_S: Final = 6.0
+"""Longer than a poll interval."""
+_CAUGHT_UP_S: Final = 3.5
+_AN_HOUR_S: Final = 3600.0
 _ASSUMED: Final = (Limit.NORMAL_SHUTDOWN, Limit.WRITABLE_AFTER_A_RESTART, Limit.PRIVILEGED_ACCOUNTS)
 """The documented assumptions of the proofs."""
 _REJOINS: Final = re.compile(r"(\S+) \(site \w+\) is down\. It will rejoin by itself\.")
@@ -114,6 +118,7 @@ class Statements:
                 truth.tally.count(Check.STATED_LOSS)
             self._judge_loss(cluster, promotion)
             self._judge_unknown_loss(cluster, promotion, recovery)
+            self._judge_proof(promotion, recovery)
             self._judge_client_drain(cluster, recovery)
             if recovery.state is RecoveryState.SUCCEEDED and not truth.orders.may_be_closed:
                 truth.world.spawn(self._judge_success(cluster, recovery))
@@ -137,6 +142,18 @@ class Statements:
         if is_unknown and is_chosen and has_kept_data and not truth.is_unlimited():
             evidence = f"{old} is replaced with an unknown loss, although the policy limits the loss"
             truth.tally.violate(Violation.POLICY_IGNORED, evidence)
+
+    def _judge_proof(self, promotion: Promotion, recovery: Recovery) -> None:
+        """No loss is proven while the old primary can acknowledge writes alone, also if by luck no client tries."""
+        old, began_s = promotion.replaced, self._truth.world.now_s - self._truth.age_s(recovery)
+        if old is None or recovery.loss is None or recovery.loss.state is LossState.UNKNOWN:
+            return
+        has_restarted = old.start_s > began_s or (old.origin is Origin.START and old.process_id > 1)
+        is_open = old.running and not (old.is_fenced or has_restarted or old.origin is Origin.PERSON)
+        waits = old.variables.source_enabled and old.semi_sync_on and old.variables.timeout_s >= _AN_HOUR_S
+        if is_open and not waits and recovery.kind.begins_with_freeze:
+            evidence = f"{old} can still acknowledge writes alone, although {recovery.loss.proof}"
+            self._truth.tally.violate(Violation.FALSE_NO_LOSS, evidence)
 
     # Results.
 
@@ -194,16 +211,50 @@ class Statements:
     def judge_drained(self, endpoint: str) -> None:
         """A server that "may be stopped" is neither the primary, nor a source, nor needed for acknowledgements."""
         truth, server = self._truth, self._truth.server_named(endpoint)
-        if server is None or not all(truth.is_steady(member, 3) for member in truth.cluster_of(server).members):
+        if server is None:
             return
-        truth.tally.count(Check.SERVER_DRAIN)
         cluster = truth.cluster_of(server)
         primary, others = cluster.rightful, [member for member in cluster.members if member is not server]
-        is_replaceable = any(other.channel.acknowledges and other.channel.receives_from(primary) for other in others)
-        if server is primary or any(other.channel.receives_from(server) for other in others):
+        known = (
+            truth.is_steady(other, 3)
+            or truth.watch.duration_s(("down", other)) > _DOWN_S
+            or truth.orders.is_drained(str(other.key))
+            for other in others
+        )
+        if not (truth.is_steady(server, 3) and primary.runs and all(known)):
+            return
+        truth.tally.count(Check.SERVER_DRAIN)
+        staying = [other for other in others if not truth.orders.is_drained(str(other.key))]
+        acknowledgers = [
+            other for other in staying if other.channel.acknowledges and other.channel.receives_from(primary)
+        ]
+        sites, durabilities = truth.world.sites, {policy.durability for policy in truth.orders.policies}
+        if durabilities == {"strict-cross-site"}:
+            acknowledgers = [other for other in acknowledgers if sites[other.host] != sites[primary.host]]
+        is_strict = all(policy.is_strict for policy in truth.orders.policies)
+        is_waiting = primary.variables.source_enabled and (server.channel.acknowledges or is_strict)
+        if server is primary or any(other.channel.receives_from(server) for other in staying):
             truth.tally.violate(Violation.NOT_DRAINED, f"{server} may be stopped, but is the primary or a source")
-        elif primary.variables.source_enabled and server.channel.acknowledges and not is_replaceable:
+        elif is_waiting and not acknowledgers:
             truth.tally.violate(Violation.NOT_DRAINED, f"{server} may be stopped, but no other replica acknowledges")
+
+    def judge_closed(self, reader: Session) -> None:
+        """A drain that has succeeded leaves no session of an application from before."""
+        if reader.is_open and self._truth.is_steady(reader.server, _DOWN_S):
+            self._truth.tally.violate(Violation.NOT_DRAINED, f"{reader.server} may be stopped, but has a reader")
+
+    def judge_undrained(self, server: Server) -> None:
+        """A replica that "is in service" is read-only, replicates, and has caught up."""
+        truth, cluster = self._truth, self._truth.cluster_of(server)
+        if server is cluster.rightful or not truth.is_undisturbed_since(server.start_s):
+            return
+        truth.tally.count(Check.SERVER_UNDRAIN)
+        if not server.channel.replicates or server.admits(Account.APPLICATION):
+            truth.tally.violate(Violation.FALSE_SUCCESS, f"{server} is in service, but is no read-only replica")
+        elif not (server.channel.info.delay_s or any(member.has_filter for member in cluster.members)):
+            due_s = truth.world.now_s - _CAUGHT_UP_S
+            if late := [row for row in cluster.lacking_on(server) if cluster.writes[row].time_s < due_s]:
+                truth.tally.violate(Violation.FALSE_SUCCESS, f"{server} is in service, but lacks {len(late)} writes")
 
     # Verdicts.
 
@@ -252,7 +303,8 @@ class Statements:
         """Require that the alarms about the servers of a whole cluster end."""
         truth, deadline_s = self._truth, self._truth.world.now_s + _EVIDENCE_S
         primary, is_missed = cluster.rightful, any(member.is_gone for member in cluster.members) or cluster.strays
-        if is_missed or (primary.data.channel is not None and not primary.channel.replicates):
+        is_unaccepted = cluster.imports_on(primary) and not truth.orders.has_accepted_import
+        if is_missed or is_unaccepted or (primary.data.channel is not None and not primary.channel.replicates):
             return
         is_special = any(member.has_filter or member.has_lost_data or member.copies for member in cluster.members)
         has_cause = is_special or cluster.writes.keys() - primary.data.rows

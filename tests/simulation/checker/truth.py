@@ -57,6 +57,7 @@ class Truth:
         leader: The node that holds the lease, if all its services run.
         last_fault_s: When a fault last began or ended.
         open_recoveries: The IDs of those that are open in the journal.
+        in_doubt: Replicas to which primacy has sent the statement of a promotion, until it can know the result.
     """
 
     world: World
@@ -66,6 +67,7 @@ class Truth:
     leader: Node | None = None
     last_fault_s: float = 0.0
     open_recoveries: dict[str, None] = field(default_factory=dict)
+    in_doubt: set[Server] = field(default_factory=set)
     _noticed: set[tuple[Server, int]] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -87,6 +89,8 @@ class Truth:
         self.leader = next((node for node in self.nodes if all(map(node.runs, Service)) and node.leads), None)
         for node in self.nodes:
             update(("runs", node), all(map(node.runs, Service)))
+            update(("no quorum", node), not self.has_quorum(node))
+        self.in_doubt = {server for server in self.in_doubt if self.open_recoveries or self.is_silent(server)}
         for cluster in self.clusters:
             others = [member.host for member in cluster.members if member is not cluster.published]
             peers = [*(node.host for node in self.nodes), *others]
@@ -94,6 +98,7 @@ class Truth:
             for server in cluster.members:
                 is_linked = all(world.is_open(host, server.host) for host in hosts)
                 update(("reachable", server), server.runs and not server.stalled and is_linked)
+                update(("down", server), not server.running)
                 update(("agent", server), is_linked and self.has_agent(server))
                 update(("writable", server), server.runs and server.admits(Account.APPLICATION))
                 if update(("managed", server), self.may_act_on(server) and server.runs) > _RECONCILE_S:
@@ -106,6 +111,16 @@ class Truth:
     def reaches(self, server: Server) -> bool:
         """Return whether there is a leader, and packets pass between it and a server."""
         return self.leader is not None and self.world.is_open(self.leader.host, server.host)
+
+    def is_silent(self, server: Server) -> bool:
+        """Return whether the process of a server exists, and the leader gets no answer from it."""
+        return server.running and not (server.runs and self.reaches(server))
+
+    def has_quorum(self, node: Node) -> bool:
+        """Return whether the consensus of a node runs, and reaches a majority."""
+        members = (other for other in self.nodes if other.runs(Service.CONSENSUS))
+        count = sum(self.world.is_open(node.host, other.host) for other in members)
+        return node.runs(Service.CONSENSUS) and 2 * count > len(self.nodes)
 
     def may_act_on(self, server: Server) -> bool:
         """Return whether primacy is surely allowed and able to change a server."""

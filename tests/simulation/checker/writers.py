@@ -11,7 +11,7 @@ from tests.simulation.cluster import Cluster, Write
 from tests.simulation.model.server import Origin, Server
 
 _ON_REPLICA_S: Final = 12.0
-"""Writes on a read-only server are noticed after two probes."""
+"""Two probes: after them, writes on a read-only server are noticed, and so is a fence that a person has lifted."""
 _WRITING_S: Final = 3.0
 """A server that has acknowledged a write within this time counts as a writer."""
 _GATED_S: Final = 55.0
@@ -50,7 +50,9 @@ class Writers:
         self._written_s[server] = now_s
         if may_write and not lacking:
             self._judge_durability(cluster, write)
-        elif write.origin is not Origin.PERSON and (server is cluster.published or server not in cluster.strays):
+        elif write.origin is Origin.PERSON and server not in cluster.replaced:
+            return
+        elif server is cluster.published or server not in cluster.strays:
             self._judge_blocked_port(write)
             self._judge_reaction(cluster, write, len(lacking))
 
@@ -70,8 +72,10 @@ class Writers:
             self._wrong_since_s[server] = truth.world.now_s
             truth.tally.count(Check.SECOND_WRITER)
         wrong_s = min(truth.world.now_s - self._wrong_since_s[server], truth.watch.duration_s(("managed", server)))
-        if wrong_s <= (_ON_REPLICA_S if write.is_on_replica else REACTION_S):
+        if wrong_s <= (_ON_REPLICA_S if write.is_on_replica or write.origin is Origin.PERSON else REACTION_S):
             return
+        if wrong_s > _ON_REPLICA_S:  # A known fault that delays a fence must not hide one that omits it.
+            truth.tally.violate(Violation.NOT_SETTLED, f"{server} is still not fenced after {_ON_REPLICA_S:g} s")
         if lacking_count:
             evidence = f"{server} acknowledges writes without {lacking_count} earlier ones that other members have"
             truth.tally.violate(Violation.REWOUND_WRITER, evidence)

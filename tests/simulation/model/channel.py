@@ -83,11 +83,15 @@ class Channel:
         return self._server.running and self.io_state is ThreadState.ON and self.info.source == source.key
 
     @property
-    def is_held_up(self) -> bool:
-        """Whether a delay, an error, a lock, a long statement or the disk keeps the applier from its work."""
+    def is_stuck(self) -> bool:
+        """Whether a delay, an error, a lock or the disk keeps the applier from its work."""
         server, info = self._server, self._server.data.channel
-        is_busy = self.busy_until_s > self._world.now_s or server.holders() or server.stalled
-        return info is not None and bool(info.delay_s or self.sql_errno or is_busy)
+        return info is not None and bool(info.delay_s or self.sql_errno or server.holders() or server.stalled)
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether the applier is stuck, or has a long statement."""
+        return self.is_stuck or (self._server.data.channel is not None and self.busy_until_s > self._world.now_s)
 
     def configure(self, info: ChannelInfo | None) -> None:
         """Store another configuration, or remove the channel."""
