@@ -322,6 +322,7 @@ GATES: Final[Mapping[str, Circumstance]] = {
         _PAIR,
         _ASYNC,
         last_pause_s=7,
+        flaps=False,
     ),
     "the leader alone misses the primary": Circumstance(
         (Step(1, Action.BLIND_NODE, hold_s=9), Step(5, Action.BLIP)), last_pause_s=4

@@ -120,6 +120,8 @@ class Checker:
     def observe(self) -> None:
         self.truth.observe()
         for cluster in self._clusters:
+            if not self.open_recoveries and (primary := cluster.published) is not None:
+                cluster.replaced -= {server for server in cluster.replaced if server.channel.receives_from(primary)}
             self._end_hidden_promotion(cluster)
             self._promotions.observe(cluster)
             self._gates.observe(cluster)
@@ -223,8 +225,9 @@ class Checker:
         promoted, primary, truth = cluster.rightful, cluster.published, self.truth
         if promoted not in self._hidden or primary is None:
             return
-        is_visible = promoted.runs and promoted.origin is Origin.PERSON and truth.may_act_on(promoted)
-        if truth.watch.update(("visible", promoted), is_visible and not primary.runs) > 2 * REACTION_S + 1:
+        is_read = promoted.runs and promoted.origin is Origin.PERSON and truth.reaches(promoted)
+        is_visible = is_read and truth.may_act_on(promoted)
+        if truth.watch.update(("visible", promoted), is_read and not primary.runs) > 2 * REACTION_S + 1:
             del self._hidden[promoted]
         elif primary.runs and truth.may_act_on(primary):
             self._hidden[promoted] |= not is_visible
@@ -251,8 +254,6 @@ class Checker:
         if isinstance(operation, op.ChangeSource | op.StartRescue) or operation.enables_writes:
             self._writers.on_attached_or_opened(server)
             self._copied.discard(server)
-            cluster.replaced.discard(server)
-        elif isinstance(operation, op.StartReplica) and _has_source(server, cluster.published):
             cluster.replaced.discard(server)
         if recovery is None:
             return
@@ -333,7 +334,11 @@ class Checker:
         )
         if replaced is not None and replaced is not server:
             self._writers.on_replaced(replaced)
-            if not _has_source(replaced, server) or replaced.channel.is_stopped:
+            if (
+                replaced.data.channel is None
+                or replaced.data.channel.source != server.key
+                or replaced.channel.is_stopped
+            ):
                 cluster.replaced.add(replaced)
         self._hidden.clear()
         self.truth.in_doubt.difference_update(cluster.members)
@@ -382,7 +387,3 @@ class Checker:
     def finish(self) -> None:
         for cluster in self._clusters:
             self._losses.finish(cluster)
-
-
-def _has_source(replica: Server, source: Server | None) -> bool:
-    return source is not None and replica.data.channel is not None and replica.data.channel.source == source.key
