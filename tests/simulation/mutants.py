@@ -157,6 +157,28 @@ _OF_A_READER: Final = (
     ),
 )
 """Faults in the guards, proofs, fences, gates, the lease and the drain, by a reader who had not seen the checker."""
+_OF_A_SECOND_READER: Final = (
+    Mutant(
+        "replica-wait-starts-too-early",
+        f"{_CORE}.safety.no_avoidable_loss:why_wait_for_replicas",
+        "max(failure_time,",
+        "min(failure_time,",
+    ),
+    Mutant(
+        "restart-of-replica-ignored",
+        f"{_CORE}.safety.loss:_has_kept_running",
+        "now - failed.reading.last_seen_time",
+        "timedelta()",
+    ),
+    Mutant("short-timeout-proves", f"{_CORE}.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"),
+    Mutant(
+        "failed-attempt-counts-as-flapping",
+        f"{_CORE}.cluster.earlier_recoveries:_too_recent",
+        " or not recovery.state.promoted",
+        "",
+    ),
+)
+"""The same by another reader, after the draws were written."""
 _FORMER: Final = (
     Mutant(
         "restarted-primary-not-fenced",
@@ -213,7 +235,7 @@ _FORMER: Final = (
     ),
 )
 """Faults that real servers once revealed. Each needs rare circumstances."""
-MUTANTS: Final = (*_OF_THE_JUDGE, *_OF_A_READER, *_FORMER)
+MUTANTS: Final = (*_OF_THE_JUDGE, *_OF_A_READER, *_OF_A_SECOND_READER, *_FORMER)
 
 
 SEEDS: Final = Path(__file__).with_name("mutant_seeds.json")
