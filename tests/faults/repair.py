@@ -74,6 +74,8 @@ async def restore(sites: Sites, checker: Checker) -> bool:
         if finding.kind == analysis_pb2.FINDING_KIND_PRIMARY_REWOUND:  # Its remedy, once the data is equal again.
             checker.outcome.note(f"operator: acknowledges the rewind of {finding.instance}")
             await sites.require(f"acknowledge --rewind {finding.instance} --reason repaired")
+    for replica in broken:  # It may have been forked; its dump has ended that.
+        await sites.command(f"acknowledge --same-data {replica} --reason restored")
     since = time.time()
     if problem := await checker.persists(lambda: checker.outage(since, replicas), 2 * EVIDENCE_S):
         checker.outcome.note(f"operator: abandons the cluster: {problem}")

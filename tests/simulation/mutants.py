@@ -79,7 +79,7 @@ _OF_A_READER: Final = (
     Mutant(
         "replica-wait-counted-from-failure-only",
         f"{_CORE}.safety.no_avoidable_loss:why_wait_for_replicas",
-        "max(failure_time, candidate.start_time or failure_time)",
+        "max(failure_time, start_time(candidate) or failure_time)",
         "failure_time",
     ),
     Mutant(

@@ -422,6 +422,60 @@ async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
     assert fleet.clusters[0].published in replicas
 
 
+@case(WRITABLE, Row.PRIMARY_FORKED, Row.FORK_RECEIVED, Row.FORK_STAYS, Row.FORK_ACCEPTED, Row.FORKED, Row.NEEDS_BACKUP)
+async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    await run(fleet, f"pause {p.key} --reason restore")
+    snapshot = p.data.snapshot()
+    await asyncio.sleep(2)
+    for replica in (r1, r2):
+        await replica.channel.stop(receiver=True, applier=False)
+    p.kill()
+    p.data, p.has_lost_data = snapshot, True
+    await inject(fleet, Action.KILL, p, 1)
+    await wait(fleet, 6)
+    await run(fleet, f"replication start {r1.key}")
+    await wait(fleet, 6)
+    assert roles(fleet) == {"p": "primary", "r1": "diverged", "r2": "replica"}
+
+    await run(fleet, f"acknowledge --rewind {p.key} --reason stays")
+    await wait(fleet, 3)
+    await run(fleet, f"resume {p.key}")
+    await restart_nodes(fleet)
+    assert roles(fleet) == {"p": "primary", "r1": "diverged", "r2": "diverged"}
+    assert not await fleet.workstation.run(f"rejoin {r2.key}")
+    assert not await fleet.workstation.run(f"switchover {p.key} --to {r1.key}")
+
+    for replica in (r2, r1):
+        await run(fleet, f"rebuild {replica.key}")
+    await wait(fleet, 6)
+    assert_whole(fleet, [p])
+
+
+@case(READ_ONLY, Row.SILENT_AT_REWIND)
+async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    await run(fleet, f"replication stop {r1.key}")
+    r2.kill()
+    snapshot = p.data.snapshot()
+    await run(fleet, f"downtime begin {p.key}")
+    await wait(fleet, 3)
+    p.kill()
+    p.data, p.has_lost_data = snapshot, True
+    await inject(fleet, Action.KILL, p, 1)
+    await run(fleet, f"downtime end {p.key}")
+    await wait(fleet, 6)
+    await run(fleet, f"replication start {r1.key}")
+    r2.start()
+    await run(fleet, f"acknowledge --rewind {p.key} --reason lost")
+    await wait(fleet, 6)
+    assert roles(fleet) == {"p": "primary", "r1": "replica", "r2": "diverged"}
+
+    await run(fleet, f"acknowledge --same-data {r2.key} --reason compared")
+    await wait(fleet, 6)
+    assert_whole(fleet, [p])
+
+
 @case(READ_ONLY, Row.REPORTED)
 async def primary_that_was_made_read_only_is_reopened_only_by_policy(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]

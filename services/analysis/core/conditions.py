@@ -19,6 +19,7 @@ from services.analysis.core.kinds import Claim, NoticeKind, code_of
 from services.analysis.core.model import Finding, Reported
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
+from services.shared.mysql.extra_transactions import Unknown
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -166,7 +167,7 @@ def _consistent(view: ClusterView) -> Iterator[Gap]:
         elif server.sources or follows_group(server, view.reference):
             if not view.context.progress.get(server.key, Progress()).covered.in_time:
                 yield _uncompared(server)
-        elif server.group is None and server is not view.primary and view.only_on(server) is None:
+        elif server.group is None and server is not view.primary and isinstance(view.only_on(server), Unknown):
             yield Gap(server.key, "its transactions cannot be compared with those of the primary")
 
 

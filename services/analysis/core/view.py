@@ -22,7 +22,7 @@ from services.analysis.core.model import TopologyDelta
 from services.analysis.core.progress import Progress
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
@@ -336,15 +336,18 @@ class ClusterView:
         """The server that members of a group are compared with: the primary, or the first of several."""
         return self.primary or next(iter(self.writers), None)
 
-    def only_on(self, server: Instance) -> GtidSet | None:
-        """Return the transactions of a server without a source that the primary lacks; None = unknown."""
+    def only_on(self, server: Instance) -> Comparison:
+        """Return the transactions of a server without a source that the primary lacks, apart from imported ones."""
         primary = self.primary
         if primary is None or primary is server or self.sources[server.key] or not server.reading.last_check_valid:
-            return None
+            return Unknown(f"{server.key} is not a detached server that responds beside a primary")
         if server.group is not None and server.group.state is GroupMemberState.ONLINE:
-            return None  # It is ahead whenever it was read later: see `progress`.
-        extra = extra_of(server, primary)
-        return extra and self.without_imports(extra)
+            return Unknown("a member of a group is ahead whenever it was read later")  # See `progress`.
+        match compare(server, primary):
+            case Has(extra):
+                return Has(written) if (written := self.without_imports(extra)) else Same()
+            case comparison:
+                return comparison
 
     def without_imports(self, transactions: GtidSet) -> GtidSet:
         """Return the transactions that exist only in the cluster: a primary gets imported ones from its upstream."""

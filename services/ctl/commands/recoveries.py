@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 import typer
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import notification_pb2, policy_pb2
+from primacy.recovery.v1 import cluster_pb2, notification_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.ctl.arguments import (
@@ -24,7 +24,7 @@ from services.ctl.arguments import (
     parse_seconds,
     parse_uuid,
 )
-from services.ctl.client import DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
+from services.ctl.client import CLUSTERS, DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues, requester
@@ -270,6 +270,9 @@ async def acknowledge(
     rewind: Annotated[
         bool, typer.Option("--rewind", help="Instead of recoveries, the finding primary-rewound of HOST:PORT.")
     ] = False,
+    same_data: Annotated[
+        bool, typer.Option("--same-data", help="You have compared or restored the forked member at HOST:PORT.")
+    ] = False,
     owner: Annotated[str, typer.Option(help="Your name; default: USER@HOST.")] = "",
 ) -> None:
     """Acknowledge recoveries, so that they do not block others.
@@ -279,8 +282,17 @@ async def acknowledge(
     """
     request = _request(target, cluster, everything=everything)
     request.owner, request.reason = owner or requester(), reason
+    if same_data:
+        confirmation = cluster_pb2.ConfirmDataRequest(instance=parse_endpoint(target), reason=reason)
+        declaration = (
+            await session.suite.leader(CLUSTERS.call(lambda stub: stub.ConfirmData, confirmation))
+        ).declaration
+        await _acknowledge_rewind(session, target, request.owner, reason)
+        session.show(lambda: [line(effect) for effect in declaration.effects], declaration)
+        return
     if rewind:
         await _acknowledge_rewind(session, target, request.owner, reason)
+        session.show(lambda: [line("The rewind of ", strong(target), " was acknowledged.")], {"acknowledged": target})
         return
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
@@ -302,7 +314,6 @@ async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, 
     for answer in await session.suite.every(call, await known_nodes(session.suite)):
         if answer.error is not None:
             raise CtlError(f"not acknowledged on {answer.node}: {answer.error}", answer.error.exit_code)
-    session.show(lambda: [line("The rewind of ", strong(server), " was acknowledged.")], {"acknowledged": server})
 
 
 def _request(target: str, cluster: str, *, everything: bool) -> policy_pb2.AcknowledgeRequest:

@@ -126,6 +126,8 @@ def _role(member: ClusterMember) -> Cell:
 
 def _remark(member: ClusterMember, cluster: health_pb2.ClusterHealth) -> str:
     remarks = ["co-primary"] if member.server_uuid == cluster.partner else []
+    if member.forked:
+        remarks.append("forked: its GTIDs may name other rows")
     if member.subcluster:
         remarks.append(f"in {member.subcluster}")
     if member.HasField("next_try_time"):

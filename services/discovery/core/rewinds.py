@@ -1,6 +1,6 @@
-"""Compares two readings of a primary to find transactions that it had and no longer has. Pure.
+"""Compares two readings of a server to find transactions that it had and no longer has. Pure.
 
-A primary that returns from a snapshot assigns the GTIDs that it has lost to new transactions. A moment later all GTID
+A server that returns from a snapshot assigns the GTIDs that it has lost to new transactions. A moment later all GTID
 sets agree again, and the rows do not. But a server starts a new binary log file at each start, and the head of that
 file lists the transactions that it had at that time.
 """
@@ -16,11 +16,12 @@ from typing import Final
 from services.discovery.core.replica_reports import Rows
 from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.dialect import literal
-from services.shared.mysql.extra_transactions import applied_position
-from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.mysql.extra_transactions import applied_position, newest_by_server
+from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.process import has_restarted
+from services.shared.topology.server import Flavor
 
 _LONGEST_SET: Final = 100_000
 """The head of a binary log is not read for a longer GTID set, because the size of a reading is limited."""
@@ -86,24 +87,68 @@ def rewind_of(
     replicas = list(replicas)
     is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     try:
-        rewind = old.rewind or (_detect(old, new, replicas, now) if primary else None)
+        rewind = _newest(old, new, replicas, now, primary=primary)
         if rewind is None or rewind.reused:
             return rewind
+        if _has_written(new, rewind.gtid_set):
+            return replace(rewind, reused=True)
+        lacks_some = bool(difference(new.flavor, rewind.gtid_set, new.executed_gtid_set))
+        if rewind.of_replica:
+            return rewind if lacks_some and not new.read_only else None
         # A power cut can restore the channel of a primary, which then writes and replicates at once.
         may_have_written = primary and (not new.read_only or (old.rewind is not None and not old.read_only))
         if new.replicating and not is_in_circle and not may_have_written:
             return None  # It receives the original transactions from its successor.
         if new.read_only and not primary and has_restarted(old, new) and old.read_only:
-            return rewind if difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) else None  # It was rebuilt.
-        return replace(rewind, reused=difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) != rewind.gtid_set)
+            return rewind if lacks_some else None  # It was restored by hand.
+        return replace(rewind, reused=_has_skipped(new, rewind.gtid_set))
     except GtidFormatError:
         return old.rewind
+
+
+def _newest(
+    old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
+) -> Rewind | None:
+    """Return the known rewind of a server, extended by one that lies between the two readings."""
+    known, is_new_process = old.rewind, has_restarted(old, new)
+    if primary:
+        found = _detect(old, new, replicas, now) if known is None or is_new_process else None
+    else:
+        found = _detect(old, new, replicas, now) if old.role is not None and is_new_process else None
+        found = replace(found, of_replica=True) if found is not None and found.gtid_set else None
+    if known is None or found is None:
+        return known or found
+    lost = difference(new.flavor, ",".join(filter(None, (known.gtid_set, found.gtid_set))))
+    return replace(known, gtid_set=lost, process=found.process, of_replica=known.of_replica and found.of_replica)
+
+
+def _has_written(server: Instance, lost: str) -> bool:
+    """Return whether a server has given the number of a lost transaction to one of its own."""
+    if server.flavor is not Flavor.MARIADB:
+        own = MysqlGtidSet.parse(lost).only_uuids([server.server_uuid])
+        return bool(own & MysqlGtidSet.parse(server.executed_gtid_set))
+    logged = server.mariadb_gtid_state.binlog_state if server.mariadb_gtid_state else server.executed_gtid_set
+    positions = ",".join(gtid for gtid in logged.split(",") if f"-{server.server_id}-" in gtid)
+    return bool(MariadbGtidSet.parse(lost) & MariadbGtidSet.parse(positions))
+
+
+def _has_skipped(server: Instance, lost: str) -> bool:
+    """Return whether a MariaDB server has passed lost transactions of a domain in which it writes.
+
+    Its applier skips those with its own server ID. Imports have other domains, and arrive again unchanged.
+    """
+    state, settings = server.mariadb_gtid_state, server.settings
+    if state is None:
+        return False
+    own = {domain for domain, writer in newest_by_server(state.binlog_state) if writer == server.server_id}
+    passed = MariadbGtidSet.parse(lost) & MariadbGtidSet.parse(server.executed_gtid_set)
+    return any(domain in own or (settings and domain == settings.gtid_domain_id) for domain in passed.domains())
 
 
 def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Rewind | None:
     if not old.executed_gtid_set:
         is_truncated = has_restarted(old, new) and new.truncated_log_end is not None
-        return Rewind(now) if is_truncated or _log_went_back(old, new) else None
+        return Rewind(now, process=new.process) if is_truncated or _log_went_back(old, new) else None
     had, kept = [old.executed_gtid_set], new.executed_gtid_set
     if has_restarted(old, new) and new.restart_gtid_set is not None and (file_start := _log_start(new)):
         kept = new.restart_gtid_set
@@ -115,7 +160,7 @@ def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: dat
             if channel.source == new.key and channel.read_position and file_start.follows(channel.read_position)
         ]
     lost = difference(new.flavor, ",".join(filter(None, had)), kept)
-    return Rewind(now, lost) if lost or _reopened_log(old, new) else None
+    return Rewind(now, lost, process=new.process) if lost or _reopened_log(old, new) else None
 
 
 def _log_went_back(old: Instance, new: Instance) -> bool:

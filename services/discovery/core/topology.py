@@ -516,13 +516,16 @@ class Topology:
         co_primary = self._graph.is_co_primary(instance.key)
         published = self.instances.get(instance.key, instance)
         errant = self._comparison.errant(instance, published, co_primary=co_primary)
+        role = self._membership.role(instance)
+        if role is Role.COPYING:  # Its data is replaced. If that fails, the record still has the fork.
+            self._rewinds[instance.key] = None
         derived = altered(
             instance,
             reading=reading or instance.reading,
             suspicion=self._suspicions.get(instance.key),
             first_seen_time=self._first_seen(instance, now),
             cluster_id=cluster_id,
-            role=self._membership.role(instance),
+            role=role,
             depth=self._membership.depth(instance.key),
             co_primary=co_primary,
             errant_gtid_set=errant.gtids,

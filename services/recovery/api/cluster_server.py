@@ -71,6 +71,11 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         outcome = await self._declarations.set_partner(request.cluster, partner, dry_run=request.validate_only)
         return pb.SetPartnerResponse(declaration=_to_proto(outcome))
 
+    async def ConfirmData(self, request: pb.ConfirmDataRequest, context: Any) -> pb.ConfirmDataResponse:
+        instance = fields_from_request(request, "instance")["instance"]
+        outcome = await self._declarations.confirm_data(instance, dry_run=request.validate_only)
+        return pb.ConfirmDataResponse(declaration=_to_proto(outcome))
+
     async def AcceptUpstream(self, request: pb.AcceptUpstreamRequest, context: Any) -> pb.AcceptUpstreamResponse:
         fields = fields_from_request(request, "cluster")
         outcome = await self._declarations.accept_upstream(

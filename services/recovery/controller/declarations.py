@@ -378,6 +378,14 @@ class Declarations:
 
         return await self._repeating(attempt)
 
+    async def confirm_data(self, endpoint: InstanceKey, *, dry_run: bool) -> Outcome:
+        async def attempt() -> Outcome:
+            server = await self._node.executor.read(self._instance(endpoint))
+            record = self._idle(self._record(server.cluster_id))
+            return await self._apply(record, declarations.same_data(record, server), dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
     async def accept_upstream(
         self, cluster: str, channel: str | None, password_name: str, *, skip_login_check: bool | None, dry_run: bool
     ) -> Outcome:

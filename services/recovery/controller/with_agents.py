@@ -9,11 +9,12 @@ from datetime import timedelta
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import AgentFailed, search_start
-from services.recovery.core.servers.positions import executed, has_own_transactions, union
+from services.recovery.core.servers.positions import executed, own_transactions, union
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
 from services.recovery.ports import Agents, Executor
+from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.server import Flavor
@@ -55,7 +56,7 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
     if not replica.reading.last_check_valid or has is None or start is None:
         error = replica.reading.error or "its position is not known"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
-    if replica.flavor is Flavor.MARIADB and has_own_transactions(replica, primary):
+    if replica.flavor is Flavor.MARIADB and own_transactions(replica, primary) != Same():
         error = "its own transactions have sequence numbers that the primary may have used too"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     try:

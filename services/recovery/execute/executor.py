@@ -75,7 +75,7 @@ from services.recovery.execute.log_in import log_in
 from services.recovery.execute.preflight import preflight
 from services.recovery.execute.promote import promote
 from services.recovery.execute.read_only import make_read_only, make_writable
-from services.recovery.execute.rebuild import clone, compare, export, prepare, take_inventory
+from services.recovery.execute.rebuild import clone, compare_copy, export, prepare, take_inventory
 from services.recovery.execute.reconnect import reconnect
 from services.recovery.execute.repoint import repoint
 from services.recovery.execute.rescue import end_rescue, rescue
@@ -132,7 +132,7 @@ _EXECUTORS: Final[Mapping[type[Command], Callable[[Any], StepResult]]] = {
     PrepareCommand: prepare,
     ExportCommand: export,
     CopyCommand: clone,
-    CompareCommand: compare,
+    CompareCommand: compare_copy,
     RestoreCommand: restore,
     DetachCommand: detach,
     ChangeCommand: change,

@@ -30,9 +30,10 @@ from services.recovery.execute.session import Session
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Same, compare
 from services.shared.runtime.clock import monotonic_s, sleep
 from services.shared.topology.instance import Instance
+from services.shared.topology.process import has_restarted
 
 _NOT_RESTARTED: Final = 3707
 """The clone is complete, but the server has no supervisor to restart it, so it stops."""
@@ -64,7 +65,7 @@ def _inventory(work: AnyWork, session: Session) -> Inventory:
     return Inventory(engines, has_rows, before, session.read_server(Instance(session.key)))
 
 
-def compare(work: Work[CompareCommand]) -> StepResult:
+def compare_copy(work: Work[CompareCommand]) -> StepResult:
     """Fail if the tables of a copy differ from its donor's in a way that no transaction between the two explains."""
     command, donor = work.command, work.command.donor
     assert command.step.source is not None
@@ -125,8 +126,8 @@ def _require_member_or_blank(work: AnyWork, state: Instance) -> None:
     if state.cluster_id == work.command.recovery.cluster_id:
         return
     with work.reader(work.command.successor) as session:
-        extra = extra_of(state, session.read_server(Instance(session.key)))
-    is_earlier_copy = bool(state.executed_gtid_set) and extra is not None and not extra
+        primary = session.read_server(Instance(session.key))
+    is_earlier_copy = bool(state.executed_gtid_set) and compare(state, primary) == Same()
     if not is_earlier_copy and (table := work.session.any_table(work.limits.statement)):
         raise StepFailed(f"it is neither a member of the cluster nor blank: it has the table {table}")
 
@@ -175,7 +176,7 @@ def clone(work: AnyWork) -> StepResult:
     except (StatementFailed, PrivilegeMissing) as refused:
         return _not_begun(work, describe(refused))
 
-    began_s, is_confirmed = monotonic_s(), True
+    is_confirmed = True
     try:
         _copy(work, Clone(donor, login.user), login.password)
     except (ConnectionLost, ServerTimeout):
@@ -200,7 +201,7 @@ def clone(work: AnyWork) -> StepResult:
         try:
             with work.adapter.session(state.key) as session:
                 copy = session.read_server(state)
-                if copy.uptime is not None and copy.uptime.total_seconds() < monotonic_s() - began_s:
+                if has_restarted(state, copy):
                     if is_confirmed or session.clone_history().completed - earlier.completed:
                         return work.done(f"it is a copy of {step.source}", reading=copy)
                     return work.failed("it has restarted before the copy was complete")

@@ -26,7 +26,7 @@ from services.recovery.execute.work import (
     keep_read_lock,
 )
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -212,7 +212,8 @@ def _errant_gtids(work: Work[RepointCommand]) -> str:
             present = session.read_server(Instance(session.key))
     except MysqlError:
         return ""
-    return str(extra_of(state, present) or "")
+    extra = compare(state, present)  # Nothing is deleted, and the loss of the recovery covers what is unknown.
+    return str(extra.transactions) if isinstance(extra, Has) else ""
 
 
 def _place(work: Work[RepointCommand]) -> None:

@@ -12,7 +12,7 @@ from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.repoint import ErrantResult
 from services.recovery.core.steps.verify import VerifyCommand
 from services.recovery.execute.channels import thread_errors
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.instance import Instance
 
 _ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
@@ -50,8 +50,8 @@ async def verify(
 
 def _errant(former: Instance, primary: Instance) -> str:
     """Return the errant transactions of an old primary that is read-only; empty if they are not known."""
-    known = former.reading.last_check_valid and primary.reading.last_check_valid
-    return str(extra_of(former, primary) or "") if known else ""
+    are_read = former.reading.last_check_valid and primary.reading.last_check_valid
+    return str(extra.transactions) if are_read and isinstance(extra := compare(former, primary), Has) else ""
 
 
 def _what_differs(state: Instance, command: VerifyCommand) -> str:

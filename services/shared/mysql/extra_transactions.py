@@ -43,29 +43,20 @@ Comparison = Same | Has | Unknown
 
 
 def compare(server: Instance, other: Instance) -> Comparison:
-    """Return what a server had when it was last read, and another one lacks."""
-    extra = extra_of(server, other)
-    if extra is None:
-        return Unknown(f"the GTIDs of {server.key} and {other.key} cannot be compared")
-    return Has(extra) if extra else Same()
+    """Return what a server had when it was last read, and another one lacks.
 
-
-def extra_of(former: Instance, present: Instance) -> GtidSet | None:
-    """Return the transactions that a former primary has and the current one lacks; None = unknown.
-
-    If it allows anonymous transactions, the result is a lower bound, and is unknown instead of empty.
-
-    MariaDB compares positions by sequence number alone, whichever server wrote the transactions. So this function
-    compares the newest transaction of the former primary with the newest one that the current primary has from the same
-    server.
+    If it allows anonymous transactions, `Has` is a lower bound, and the result is never `Same`.
     """
-    mine, theirs = _executed(former), _executed(present)
+    mine, theirs = _executed(server), _executed(other)
     if isinstance(mine, MysqlGtidSet) and isinstance(theirs, MysqlGtidSet):
-        extra = mine.subtract(theirs)
-        return None if former.allows_anonymous and not extra else extra
+        if extra := mine.subtract(theirs):
+            return Has(extra)
+        return Unknown(f"{server.key} may have transactions without a GTID") if server.allows_anonymous else Same()
     if isinstance(mine, MariadbGtidSet) and isinstance(theirs, MariadbGtidSet):
-        return _extra_positions(former, present)
-    return None
+        return _compare_positions(server, other)
+    if mine is None or theirs is None:
+        return Unknown(f"the GTIDs of {server.key if mine is None else other.key} could not be read")
+    return Unknown(f"{server.key} and {other.key} have GTIDs of different flavors")
 
 
 def logged_alone(server: Instance, others: Sequence[Instance]) -> str:
@@ -179,21 +170,25 @@ def _newest_known(server: Instance) -> dict[tuple[int, int], int]:
     return newest_by_server(f"{state.binlog_state},{state.replica_position},{server.executed_gtid_set}")
 
 
-def _extra_positions(former: Instance, present: Instance) -> MariadbGtidSet | None:
-    state = present.mariadb_gtid_state
+def _compare_positions(server: Instance, other: Instance) -> Comparison:
+    """Compare the newest transaction of each domain with the newest one that the other server has from the same writer.
+
+    MariaDB itself compares positions by sequence number alone, whichever server wrote the transactions.
+    """
+    state = other.mariadb_gtid_state
     if state is None:
-        return None
-    known = newest_by_server(f"{state.binlog_state},{state.replica_position},{present.executed_gtid_set}")
-    pieces = list(filter(None, logged_alone(former, [present]).split(",")))
-    has_own = any(int(piece.split("-")[1]) == former.server_id for piece in pieces)
-    for (domain, server), last in newest_by_server(former.executed_gtid_set).items():
-        if has_own and server == former.server_id:
+        return Unknown(f"the state of the binary log of {other.key} was not read")
+    known = newest_by_server(f"{state.binlog_state},{state.replica_position},{other.executed_gtid_set}")
+    pieces = list(filter(None, logged_alone(server, [other]).split(",")))
+    has_own = any(int(piece.split("-")[1]) == server.server_id for piece in pieces)
+    for (domain, writer), last in newest_by_server(server.executed_gtid_set).items():
+        if has_own and writer == server.server_id:
             continue
-        if (domain, server) not in known:
-            return None  # It never logged anything of that server, or no longer knows.
-        if last > known[domain, server]:
-            pieces.append(f"{domain}-{server}-{known[domain, server] + 1}-{last}")
-    return MariadbGtidSet.parse(",".join(pieces))
+        if (domain, writer) not in known:  # It never logged anything of that writer, or was made from a backup since.
+            return Unknown(f"{other.key} has no record of the writer of {domain}-{writer}-{last}")
+        if last > known[domain, writer]:
+            pieces.append(f"{domain}-{writer}-{known[domain, writer] + 1}-{last}")
+    return Has(MariadbGtidSet.parse(",".join(pieces))) if pieces else Same()
 
 
 def newest_by_server(positions: str) -> dict[tuple[int, int], int]:

@@ -182,7 +182,7 @@ _NAMING_TARGETS: Final = frozenset(
         *("StartRecovery", "StartFailover", "StartSwitchover", "StartRejoin", "Acknowledge"),
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
         *("SetSite", "DeleteSite", "PauseCluster", "ResumeCluster", "AdoptPrimary", "SetPartner"),
-        *("AcceptUpstream", "RemoveUpstream"),
+        *("ConfirmData", "AcceptUpstream", "RemoveUpstream"),
         *("Drain", "Undrain", "Roll", "CancelRoll", "RetireServer", "SetDrill"),
     }
 )

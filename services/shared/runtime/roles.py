@@ -69,7 +69,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     },
     "primacy.recovery.v1.ClusterService": {
         _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers"
-        " AcceptUpstream RemoveUpstream SetStandby UnsetStandby",
+        " ConfirmData AcceptUpstream RemoveUpstream SetStandby UnsetStandby",
         _V: "GetStandbys",
     },
     "primacy.recovery.v1.PlannedWorkService": {

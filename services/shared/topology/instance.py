@@ -88,11 +88,13 @@ class UnreadEndpoint:
 
 @dataclass(frozen=True, slots=True)
 class Rewind:
-    """Transactions that a primary had, and lacked later. The fields are those of `topology.proto`."""
+    """Transactions that a server had, and lacked later. The fields are those of `topology.proto`."""
 
     detect_time: datetime
     gtid_set: str = ""
     reused: bool = False
+    process: int = 0
+    of_replica: bool = False
 
 
 class Instance(Value, frozen=True):
@@ -228,20 +230,6 @@ class Instance(Value, frozen=True):
     def channels_in_use(self) -> tuple[ReplicationChannel, ...]:
         """The channels, unless they are left over from the time as a replica."""
         return () if self.channels_left_over else self.channels
-
-    @property
-    def start_time(self) -> datetime | None:
-        """When the process that was last read had started, to about a second; None = not known."""
-        seen_time = self.reading.last_seen_time
-        return None if seen_time is None or self.uptime is None else seen_time - self.uptime
-
-    def started_before(self, time: datetime) -> bool:
-        """Return whether that process is known to be older than a time."""
-        return self.start_time is not None and self.start_time < time
-
-    def started_after(self, time: datetime) -> bool:
-        """Return whether that process is known to be younger than a time."""
-        return self.start_time is not None and self.start_time > time
 
     @property
     def stalled(self) -> bool:

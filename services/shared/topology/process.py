@@ -1,7 +1,8 @@
 """Compares the mysqld processes of readings, to find restarts and to tell servers apart. Pure.
 
-`Instance.process` names a process exactly. Uptimes are compared only if a server does not report it, as without the
-performance schema: they are whole seconds, and relate to the clock of the node that read them.
+`Instance.process` names a process exactly. Uptimes are compared only with a time that is no reading, or if a server
+does not report its process, as without the performance schema: they are whole seconds, and relate to the clock of the
+node that read them.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def match_readings(first: Instance, second: Instance) -> ProcessMatch:
     """Compare the processes of two readings by their starts. Processes of different hosts can start in one second."""
     if (exact := match_process(second, first.process)) is not ProcessMatch.UNKNOWN:
         return exact
-    first_start, second_start = _start_time(first), _start_time(second)
+    first_start, second_start = start_time(first), start_time(second)
     if first_start is None or second_start is None:
         return ProcessMatch.UNKNOWN
     return ProcessMatch.SAME if abs(first_start - second_start) <= _START_SLACK else ProcessMatch.OTHER
@@ -47,18 +48,35 @@ def has_restarted(old: Instance, new: Instance) -> bool:
     """Return whether a server is known to have started between two readings."""
     if (exact := match_process(new, old.process)) is not ProcessMatch.UNKNOWN:
         return exact is ProcessMatch.OTHER
-    if old.uptime is None or new.uptime is None or old.gtid_read_time is None or new.gtid_read_time is None:
+    old_time, new_time = _read_time(old), _read_time(new)
+    if old.uptime is None or new.uptime is None or old_time is None or new_time is None:
         return False
-    elapsed = new.gtid_read_time - old.gtid_read_time
-    return new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
+    return new.uptime < new_time - old_time + min(_ROUNDING, old.uptime - _ROUNDING)
+
+
+def has_run_for(reading: Instance, span: timedelta) -> bool:
+    """Return whether the process of a reading is known to have been running for longer than this."""
+    return reading.uptime is not None and reading.uptime > span
+
+
+def started_after(reading: Instance, time: datetime) -> bool:
+    """Return whether the process of a reading is known to be younger than a time."""
+    start = start_time(reading)
+    return start is not None and start > time
 
 
 def started_after_reading(later: Instance, earlier: Instance) -> bool:
     """Return whether the process of one reading is known to have started after another reading was taken."""
-    start_time, read_time = _start_time(later), earlier.gtid_read_time
-    return start_time is not None and read_time is not None and start_time > read_time
+    read_time = _read_time(earlier)
+    return read_time is not None and started_after(later, read_time)
 
 
-def _start_time(reading: Instance) -> datetime | None:
-    read_time, uptime = reading.gtid_read_time, reading.uptime
+def start_time(reading: Instance) -> datetime | None:
+    """Return when the process of a reading started, to about a second by the reader's clock; None = not known."""
+    read_time, uptime = _read_time(reading), reading.uptime
     return None if read_time is None or uptime is None else read_time - uptime
+
+
+def _read_time(reading: Instance) -> datetime | None:
+    """Return when the uptime was read. A probe sets the first of these times, and a step only the second."""
+    return max(filter(None, (reading.gtid_read_time, reading.reading.last_seen_time)), default=None)

@@ -56,6 +56,12 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
         await forget(node, DEAD_SEED)
         done = await primacy("acknowledge", "--rewind", fleet["p"].endpoint, "--reason=same", "--nodes", str(node.node))
         assert done.code == 0, done
+        await assert_conditions(node, {"durability-reduced", "errant-transactions"})
+        for replica in fleet.replicas:
+            done = await primacy(
+                "acknowledge", "--same-data", replica.endpoint, "--reason=same", "--nodes", str(node.node)
+            )
+            assert done.code == 0, done
         await assert_conditions(node, {"durability-reduced"})
         await suite.set_policy(durability=Durability.ASYNC)
         await assert_conditions(node, set())

@@ -454,6 +454,18 @@ def test_rewind_of_a_primary_is_recorded(after: Instance, lost: str | None) -> N
     assert topology.instances[after.key].rewind is None
 
 
+@pytest.mark.parametrize(("own", "imported", "is_reused"), [(7, 9, False), (8, 5, True)])
+def test_transactions_that_are_imported_again_are_not_reused(own: int, imported: int, is_reused: bool) -> None:
+    def gtids(own: int, imported: int) -> str:
+        return f"{uuid('p')}:1-{own},{uuid('u')}:1-{imported}"
+
+    topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=gtids(10, 9)), R1)
+    after = replace(running(P, 60, 5, 3, own), executed_gtid_set=gtids(own, imported), restart_gtid_set=gtids(7, 5))
+    topology.apply(result(after, at_s=60))
+    rewind = topology.instances[P.key].rewind
+    assert (rewind and rewind.reused) is is_reused
+
+
 def test_rewind_without_gtids_shows_as_a_shorter_file() -> None:
     topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=""), R1)
     end = BinlogPosition("binlog.000002", 7)

@@ -229,7 +229,37 @@ def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
 def test_rewound_primary_is_not_confirmed_while_no_replica_responds() -> None:
     rewound = replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
     decision = decided(rewound, replace(A, reading=UNREADABLE))
-    assert (started(decision), roles(decision)) == ((Row.WRITES_WITHOUT_DATA, FENCE, "p"), {})
+    assert started(decision) == (Row.WRITES_WITHOUT_DATA, FENCE, "p")
+    assert [(note.endpoint, note.process, note.forked) for note in decision.notes] == [(P, PROCESS, True)]
+
+
+def with_forks(record: ClusterRecord, *servers: Instance) -> ClusterRecord:
+    keys = {server.key for server in servers}
+    return replace(record, members=tuple(replace(member, forked=member.endpoint in keys) for member in record.members))
+
+
+def forks(decision: Decision) -> dict[str, tuple[Role, bool]]:
+    return {member.endpoint.host: (member.role, member.forked) for member in decision.notes}
+
+
+def test_fork_outlasts_replication_and_reaches_the_replicas_below() -> None:
+    record = with_forks(record_of(UP, B, diverged=A), A)
+    decision = decided(UP, A, FOLLOWER, record=record, rebuild_automatically=True)
+    assert (forks(decision), decision.procedure) == ({"b": (Role.DIVERGED, True)}, None)
+    assert decision.waits[-1].blocked.unblocks.startswith("back it up; then `primacy rebuild a:3306`")
+
+
+def test_server_that_has_reused_gtids_does_not_rejoin() -> None:
+    rewind = Rewind(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS + 60)
+    decision = decided(UP, replace(DETACHED, rewind=rewind, **RESTARTED), role=Role.FENCED)
+    assert (forks(decision), decision.procedure) == ({"a": (Role.DIVERGED, True)}, None)
+
+
+def test_forked_primary_that_stays_passes_the_fork_to_all_others() -> None:
+    settled = replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS))
+    assert not decided(settled, A, B).notes
+    decision = decided(settled, A, replace(B, reading=UNREADABLE), record=with_forks(record_of(UP, A, B), UP))
+    assert forks(decision) == {"p": (Role.PRIMARY, False), "a": (Role.DIVERGED, True), "b": (Role.DIVERGED, True)}
 
 
 def test_rival_stops_a_failover() -> None:
@@ -453,6 +483,20 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.REPORTED, {}),
     "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.CANNOT_REJOIN, RecoveryKind.REBUILD),
     "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.REBUILD, RecoveryKind.REBUILD),
+    "forked, and attached": (
+        (UP, A), {"record": recorded(Role.DIVERGED, a={"forked": True}), **COPIES}, Row.NEEDS_BACKUP, {},
+    ),
+    "follows a forked replica": (
+        (UP, A, FOLLOWER), {"record": with_forks(record_of(UP, B, diverged=A), A)},
+        Row.FORK_RECEIVED, {"b": Role.DIVERGED},
+    ),
+    "forked primary stays": (
+        (UP, A), {"record": recorded(p={"forked": True})}, Row.FORK_STAYS, {"p": Role.PRIMARY, "a": Role.DIVERGED},
+    ),
+    "silent while the primary returns without its tail": (
+        (replace(READ_ONLY, rewind=Rewind(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
+        {}, Row.SILENT_AT_REWIND, {"a": Role.DIVERGED},
+    ),
     "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip
 

@@ -10,8 +10,8 @@ import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.safety.loss import FormerPrimaryHistory, classify_errant, is_same_classification
-from services.shared.mysql.extra_transactions import extra_of, lost_own
-from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, lost_own
+from services.shared.mysql.gtid import MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, uuid
 
@@ -20,12 +20,12 @@ EXTRA = MysqlGtidSet.parse(f"{U}:96-105")
 FAILED_OVER = NOW - timedelta(minutes=10)
 SOON, LATE = FAILED_OVER + timedelta(seconds=5), NOW + timedelta(days=300)
 BOUND = AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER, process_ended=True)
-SAME = FormerPrimaryHistory(NOW, timedelta(hours=5), wrote_since_start=True)
+SAME = FormerPrimaryHistory(NOW, NOW - timedelta(hours=5), wrote_since_start=True)
 """The process that was the primary: it hung and woke up."""
 
 
 def anew(wrote: bool | None, uptime: timedelta = timedelta(minutes=1)) -> FormerPrimaryHistory:
-    return FormerPrimaryHistory(NOW, uptime, wrote)
+    return FormerPrimaryHistory(NOW, NOW - uptime, wrote)
 
 
 NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
@@ -102,7 +102,7 @@ def test_nothing_extra_is_harmless() -> None:
 
 def test_what_only_the_former_one_has_is_extra() -> None:
     present = primary(executed_gtid_set=f"{gtids(100)},{gtids(7, of=2)}", reading=READ)
-    assert str(extra_of(primary(executed_gtid_set=gtids(105), reading=READ), present)) == NEVER
+    assert compare(primary(executed_gtid_set=gtids(105), reading=READ), present) == Has(MysqlGtidSet.parse(NEVER))
 
 
 def mariadb(executed: str, state: MariadbGtidState | None = None) -> Any:
@@ -110,17 +110,26 @@ def mariadb(executed: str, state: MariadbGtidState | None = None) -> Any:
 
 
 MARIADB = [
-    pytest.param("0-1-105", MariadbGtidState("0-1-100", "0-1-100,0-2-120"), "0-1-101-105", id="the same numbers twice"),
-    pytest.param("0-1-100", MariadbGtidState("0-1-100", "0-1-100,0-2-120"), "", id="nothing extra"),
-    pytest.param("0-1-105", MariadbGtidState("", "0-2-120"), None, id="the server is not known there"),
-    pytest.param("0-1-105", None, None, id="not read"),
+    pytest.param(
+        "0-1-105",
+        MariadbGtidState("0-1-100", "0-1-100,0-2-120"),
+        Has(MariadbGtidSet.parse("0-1-101-105")),
+        id="the same numbers twice",
+    ),
+    pytest.param("0-1-100", MariadbGtidState("0-1-100", "0-1-100,0-2-120"), Same(), id="nothing extra"),
+    pytest.param(
+        "0-1-105",
+        MariadbGtidState("", "0-2-120"),
+        Unknown("p:3306 has no record of the writer of 0-1-105"),
+        id="the server is not known there",
+    ),
+    pytest.param("0-1-105", None, Unknown("the state of the binary log of p:3306 was not read"), id="not read"),
 ]
 
 
 @pytest.mark.parametrize(("former", "state", "expected"), MARIADB)
-def test_mariadb_is_compared_by_who_wrote(former: str, state: MariadbGtidState | None, expected: str | None) -> None:
-    extra = extra_of(mariadb(former), mariadb("0-2-120", state))
-    assert (None if extra is None else str(extra)) == expected
+def test_mariadb_is_compared_by_who_wrote(former: str, state: MariadbGtidState | None, expected: Comparison) -> None:
+    assert compare(mariadb(former), mariadb("0-2-120", state)) == expected
 
 
 def test_own_transactions_that_a_server_has_lost_are_named() -> None:

@@ -146,6 +146,11 @@ def test_no_rebuild_while_equal_gtids_may_hide_other_rows() -> None:
     assert "a second time" in clone(former(), rewound).refusal_reason
 
 
+def test_forked_replica_is_no_donor() -> None:
+    forked = sibling(rewind=Rewind(NOW, gtids(9, of=9), reused=True))
+    assert steps(clone(former(103), present(), forked))[0] == "inventory n"
+
+
 def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:
     far, near = sibling("a", data_center="west"), sibling("r")
     made = clone(former(103), present(), far, near)

@@ -14,9 +14,9 @@ from typing import Final, TypeVar
 
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
-from services.shared.mysql.extra_transactions import extra_of, written_as_replica
+from services.shared.mysql.extra_transactions import Has, Unknown, written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
@@ -25,7 +25,6 @@ SetT = TypeVar("SetT", MysqlGtidSet, MariadbGtidSet)
 
 _LONGEST: Final = 200
 """Maximum length of a GTID set in a sentence; the finding contains the full set."""
-_MOST_REBUILDS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +81,8 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
         )
         if present is None or (former is not None and former.key == present.key):
             continue
-        only_there = None if former is None else view.only_on(former)
-        lost = _still_lost(claim, only_there, present)
+        extra = Unknown("it is no longer monitored") if former is None else view.only_on(former)
+        lost = _still_lost(claim, extra.transactions if isinstance(extra, Has) else None, present)
         if lost:
             yield _describe_loss(former or Instance(claim.former), lost, present, claim.exported_by, view)
 
@@ -123,43 +122,35 @@ def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: s
 
 
 def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
-    """Yield each server whose position went backwards while it was the primary.
+    """Yield each server whose position went backwards while it was the primary, or that has written after that.
 
-    The present primary comes first and alone: until its rewind is acknowledged, no other server can be rebuilt.
+    The present primary comes first and alone: other servers may have the only copy of what it has lost.
     """
     primary = view.recorded_primary
     for server in (primary,) if primary is not None and primary.rewind is not None else view.in_order():
-        if (rewind := server.rewind) is None:
+        if (rewind := server.rewind) is None or (rewind.of_replica and not rewind.reused):
             continue
         text = "its position went backwards, as after a restore"
         text += f": it lost {_shown(rewind.gtid_set)}" if rewind.gtid_set else ""
-        if rewind.reused or not rewind.gtid_set:
-            text += "; replicas may have other rows at the same position"
-            first = "do not just start replication: compare the data, and back up the servers that differ"
-        elif server.role not in (None, Role.PRIMARY):
-            first = "it is not the primary, so keep it read-only"
+        may_differ = rewind.reused or not rewind.gtid_set
+        text += "; replicas may have other rows at the same position" if may_differ else ""
+        noted = f"`primacy acknowledge --rewind {server.key} --reason WHY`"
+        if server.role not in (None, Role.PRIMARY) and not server.allows_anonymous:
+            remedy = _copy_after_backup(server, view)
+        elif may_differ:
+            remedy = (
+                f"do not just start replication: compare the data, and back up the servers that differ; then {noted}"
+            )
         else:
-            first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
-            first += " the loss"
-        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --reason WHY`"
-        yield Seen(server.key, text, remedy + _rebuilds_after(server, rewind, view), rewind.gtid_set)
+            remedy = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
+            remedy += f" the loss; then {noted}"
+        yield Seen(server.key, text, remedy, rewind.gtid_set)
 
 
-def _rebuilds_after(rewound: Instance, rewind: Rewind, view: ClusterView) -> str:
-    """Return the rebuilds that end a rewind. No finding names them later: GTIDs that are used again look equal."""
-    primary = (view.recorded_primary or rewound).key
-    others = [server for server in view.in_order() if server.key not in (primary, rewound.key)]
-    if primary != rewound.key:  # Its replicas may have received the second use of its GTIDs before they were moved.
-        differing = [rewound, *(others if rewind.reused else ())]
-    else:
-        is_comparable = rewind.gtid_set and not rewind.reused
-        differing = [
-            server for server in others if not is_comparable or (extra := extra_of(server, rewound)) is None or extra
-        ]
-    donor = "" if differing == [rewound] else " --from-primary"  # A replica that differs looks like a healthy donor.
-    rebuilds = [f"`primacy rebuild {server.key}{donor}`" for server in differing[:_MOST_REBUILDS]]
-    rebuilds += ["the same for the other replicas"] if len(differing) > _MOST_REBUILDS else []
-    return f", and {', '.join(rebuilds)}, which gives up the rows that differ" if rebuilds else ""
+def _copy_after_backup(server: Instance, view: ClusterView) -> str:
+    """Return the remedy for rows that no export finds, because the primary has the same GTIDs."""
+    rebuild = f"back it up; then `primacy rebuild {server.key}` replaces its data, and gives up the rows that differ"
+    return view.after_upgrade(server, rebuild)
 
 
 def _shown(text: str) -> str:
@@ -171,7 +162,8 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
     with_losses = {loss.instance for loss in lost_transactions(view)}
     for instance in view.in_order():
         extra = view.only_on(instance)
-        errant = str(extra or "") or (_errant_by_lineage(instance, view) if instance.errant_gtid_set else "")
+        errant = str(extra.transactions) if isinstance(extra, Has) else ""
+        errant = errant or (_errant_by_lineage(instance, view) if instance.errant_gtid_set else "")
         if not errant and instance.key in view.context.progress:
             errant = view.context.progress[instance.key].extra
         if errant and instance.key not in with_losses:
@@ -185,6 +177,16 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
                 " otherwise stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
             )
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", remedy)
+        elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_rewind(instance, view):
+            text = "it has the role `diverged`: its rows may differ from those of the primary, whatever its GTIDs are"
+            yield Seen(instance.key, text, _copy_after_backup(instance, view))
+
+
+def _is_explained_by_rewind(server: Instance, view: ClusterView) -> bool:
+    return any(
+        seen.instance == server.key or view.at(seen.instance) is view.recorded_primary
+        for seen in rewound_primaries(view)
+    )
 
 
 def _overtaken_write(replica: Instance, view: ClusterView) -> str:

@@ -17,7 +17,14 @@ from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
-from services.shared.mysql.extra_transactions import extra_of, lost_own, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import (
+    Has,
+    Same,
+    Unknown,
+    compare,
+    lost_own,
+    why_cannot_catch_up,
+)
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
@@ -137,7 +144,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
 def _may_have_more(server: Instance, primary: Instance) -> bool:
     """Return whether a server has errant transactions, or is detached and cannot be compared with the primary."""
     is_detached = server.key != primary.key and server.reading.last_check_valid and not server.sources
-    return bool(server.errant_gtid_set) or (is_detached and extra_of(server, primary) is None)
+    return bool(server.errant_gtid_set) or (is_detached and isinstance(compare(server, primary), Unknown))
 
 
 def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:
@@ -356,8 +363,8 @@ def _is_working_source(source: Instance, view: ClusterView) -> bool:
 
 def _cannot_serve(source: Instance, replica: Instance) -> bool:
     """Return whether positions show that a source refuses a replica again; MariaDB needs its last GTID."""
-    is_ahead = replica.flavor is Flavor.MARIADB and extra_of(replica, source)
-    return bool(is_ahead or why_cannot_catch_up(replica, source))
+    is_ahead = replica.flavor is Flavor.MARIADB and compare(replica, source) != Same()
+    return is_ahead or bool(why_cannot_catch_up(replica, source))
 
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
@@ -442,15 +449,17 @@ def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -
     if replica.allows_anonymous:
         return return_without_gtids(replica.key)
     primary = view.active_primary
-    extra = extra_of(replica, primary) if primary else None
-    is_incomparable = primary is not None and extra is None and replica.mariadb_gtid_state is not None
-    if is_incomparable or (extra and (upstream is None or not upstream.sources)):
+    extra = compare(replica, primary) if primary else Unknown("there is no primary")
+    is_incomparable = primary is not None and isinstance(extra, Unknown) and replica.mariadb_gtid_state is not None
+    if is_incomparable or (isinstance(extra, Has) and (upstream is None or not upstream.sources)):
         remedy = f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
-        if primary and extra and not view.without_imports(extra):
+        if primary and isinstance(extra, Has) and not view.without_imports(extra.transactions):
             wait = f"wait until {primary.key} has imported as much; then `primacy rejoin {replica.key}`"
             remedy = f"{wait}; if the import has ended: {remedy}"
     elif primary and (reason := why_cannot_catch_up(replica, primary)):
         remedy = f"`primacy rebuild {replica.key}` replaces its data; {reason}"
+    elif replica.role is Role.DIVERGED:
+        remedy = f"`primacy rebuild {replica.key}` replaces its data"
     else:
         remedy = f"`primacy rejoin {replica.key}`"
     return view.after_upgrade(replica, remedy)
@@ -527,7 +536,7 @@ def _awaits_rejoin(instance: Instance) -> bool:
 
 def can_rejoin(view: ClusterView) -> Iterator[Seen]:
     for instance in filter(_awaits_rejoin, _read_only_without_source(view)):
-        if not view.only_on(instance):  # Errant transactions have their own notice.
+        if not isinstance(view.only_on(instance), Has):  # Errant transactions have their own notice.
             assert view.active_primary is not None
             primary = view.active_primary.key
             description = f"it was the primary before {primary} and has not replicated since then"

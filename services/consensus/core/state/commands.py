@@ -214,6 +214,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     errant: bytes = b""
     subcluster: str = ""
     owes_writes: bool = False
+    forked: bool = False
 
 
 class Pause(Struct, frozen=True, array_like=True):

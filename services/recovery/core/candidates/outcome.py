@@ -22,7 +22,7 @@ from services.recovery.core.candidates.eligibility import (
     why_no_gtid,
     why_no_source,
 )
-from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.cluster import FORKED, Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.servers.positions import (
     Held,
@@ -30,10 +30,10 @@ from services.recovery.core.servers.positions import (
     common,
     empty_set,
     executed,
-    has_own_transactions,
     held,
     lag_of,
     missing,
+    own_transactions,
     purged,
     read_from,
     received,
@@ -49,6 +49,7 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
+from services.shared.mysql.extra_transactions import Has
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
@@ -332,10 +333,13 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
         return "both need exactly one channel, with GTID auto-positioning"
     if donor.key in cluster.hands_off:
         return cluster.hands_off[donor.key]
+    if cluster.is_forked(donor):
+        return FORKED
     if has_filters(donor) and filters_of(donor) != filters_of(candidate):
         return "its replication filters exclude some changes"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
-    if cluster.banned(donor) and (donor.errant_gtid_set or has_own_transactions(donor, primary)):
+    # A mere doubt is no reason to give up what only the donor has.
+    if cluster.banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), received(candidate, candidate.channels[0].source)):
         return f"it has purged {gone}"

@@ -12,10 +12,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property
+from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.cluster.classify import State, classify
+from services.recovery.core.cluster.classify import State, classify, is_forked
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
@@ -25,6 +26,8 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
+
+FORKED: Final = "its rows may differ whatever its GTIDs are, because a server has used GTIDs a second time"
 
 
 @dataclass(frozen=True)  # No slots: derived values are stored in `__dict__`.
@@ -157,6 +160,10 @@ class Cluster:
         drains = () if self.record is None else self.record.planned_work.drained
         return self.leaving.union(self.snapshot.known_as(drain.endpoint) for drain in drains)
 
+    def is_forked(self, server: Instance) -> bool:
+        """Return whether the GTIDs of a server may name other rows than elsewhere. It is no donor and no candidate."""
+        return is_forked(None if self.record is None else self.record.member(server.server_uuid), server)
+
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""
         return self._primary_positions.get(key, "")
@@ -235,6 +242,8 @@ class Cluster:
             return self.hands_off[instance.key]
         if instance.key in self.copying:
             return "a copy to it was not completed"
+        if self.is_forked(instance):
+            return FORKED
         if standby := self.standby_of(instance.key):
             return f"it belongs to {standby}, not to {self.active_subcluster}"
         if instance.promotion_rule is PromotionRule.MUST_NOT:

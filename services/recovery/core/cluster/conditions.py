@@ -6,7 +6,7 @@ The first line of each docstring explains the condition in `docs/concepts/roles.
 from __future__ import annotations
 
 from services.recovery.core.cluster import evidence
-from services.recovery.core.cluster.classify import State, lost_of_record
+from services.recovery.core.cluster.classify import State, lost_of_record, new_rewind
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
@@ -43,6 +43,46 @@ def is_only_watched(_: Member, known: DecisionInput) -> bool:
     return known.cluster.policy.mode is not Mode.ACT
 
 
+# Forks.
+
+
+def is_forked(member: Member, _: DecisionInput) -> bool:
+    """It was set back and may have written since, or the record says that its GTIDs may name other rows."""
+    return member.is_forked
+
+
+def is_newly_forked(member: Member, _: DecisionInput) -> bool:
+    """It is forked, and the record does not say so yet."""
+    return member.is_forked and not member.record.forked
+
+
+def has_forked_source(member: Member, known: DecisionInput) -> bool:
+    """Its source is forked. If that is the primary, it has connected to its new process."""
+    sources = (source for source in known.cluster.members if source.is_forked and source.key in member.sources)
+    return any(source.role is not Role.PRIMARY or _has_reconnected(member, source) for source in sources)
+
+
+def _has_reconnected(replica: Member, source: Member) -> bool:
+    """An IO thread reports a connection to an ended process until its timeout, so the source must confirm it."""
+    if replica.reading is None or source.reading is None or not is_receiving(replica.reading, source.key):
+        return False
+    return any(report.server_id == replica.reading.server_id for report in source.reading.replica_reports)
+
+
+def primary_stays_forked(_: Member, known: DecisionInput) -> bool:
+    """The primary is forked, and the record has confirmed its process."""
+    return known.primary.record.forked and known.primary.state is State.SAME_PROCESS
+
+
+def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
+    """The primary has lost transactions in its restart, and neither a rival nor a replica stops its reopening."""
+    primary = known.primary
+    if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
+        return False
+    is_set_back = new_rewind(primary.record, primary.reading) is not None
+    return is_set_back and is_uncontested(primary, known) and not is_behind(primary, known)
+
+
 # Promotions by others.
 
 
@@ -58,7 +98,7 @@ def may_have_branched(member: Member, known: DecisionInput) -> bool:
     """It has no channel, and has or may have transactions of its own that the primary lacks."""
     if member.reading is None or member.reading.channels_in_use:
         return False
-    return not isinstance(own_transactions(member.reading, known.primary.instance), Same)
+    return own_transactions(member.reading, known.primary.instance) != Same()
 
 
 def primary_has_continued(member: Member, known: DecisionInput) -> bool:

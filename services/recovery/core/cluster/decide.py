@@ -56,7 +56,8 @@ class Rule(Generic[Effect]):
 
 PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
 CLAIMED, RIVAL = (Role.CLAIMED,), (Role.RIVAL,)
-DEPOSED, FENCED, UNUSABLE = (Role.DEPOSED,), (Role.FENCED,), (Role.DIVERGED, Role.COPYING)
+DEPOSED, FENCED, DIVERGED = (Role.DEPOSED,), (Role.FENCED,), (Role.DIVERGED,)
+UNUSABLE = (Role.DIVERGED, Role.COPYING)
 REPLICAS, CONTENDERS = REPLICA + LEFT, CLAIMED + RIVAL
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
@@ -73,6 +74,12 @@ PUBLICATIONS: Final[Sequence[Rule[None]]] = (
 """The only writer is published without a procedure where others have done all that a procedure would do."""
 
 NOTES: Final[Sequence[Rule[Note]]] = (
+    Rule(Row.FORKED, OTHERS, ANY, [it.is_forked], do.mark_forked),
+    Rule(Row.FORK_RECEIVED, OTHERS, RESPONDS, [it.has_forked_source], do.mark_forked),
+    Rule(Row.FORK_STAYS, OTHERS, ANY, [it.primary_stays_forked], do.mark_forked),
+    Rule(Row.SILENT_AT_REWIND, OTHERS, SILENT, [it.primary_stays_set_back], do.mark_forked),
+    Rule(Row.PRIMARY_FORKED, PRIMARY, RESTARTED, [it.is_newly_forked], do.mark_forked),
+    Rule(Row.FORK_ACCEPTED, PRIMARY, SAME, [it.primary_stays_forked], do.accept_fork),
     Rule(Row.WRITER_BY_DESIGN, OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
     Rule(Row.CLAIM_OUTLASTED, CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
     Rule(Row.BRANCH, CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
@@ -129,6 +136,7 @@ REPAIRS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.CANNOT_REJOIN, FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild),
     Rule(Row.REJOIN, FENCED + LEFT, RESPONDS, [it.may_rejoin], do.rejoin),
     Rule(Row.AWAITED, REPLICA, RESPONDS, [it.is_awaited, it.may_rejoin, it.can_rejoin_now], do.rejoin),
+    Rule(Row.NEEDS_BACKUP, DIVERGED, RESPONDS, [it.is_read_only, it.is_forked], do.advise_backup),
     Rule(Row.REBUILD, UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
     Rule(Row.NEEDS_REBUILD, UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
     Rule(Row.REINSTALLED, REPLACED, OTHER_SERVER, [it.was_primary, it.is_reinstalled], do.advise_rebuild),
@@ -149,7 +157,9 @@ def decide(stored: DecisionInput) -> Decision:
     known = _with_notes(known, known.cluster.others, decision.rows)
     known = _with_notes(known, [known.primary], decision.rows)
     calls = list(_calls(known))
-    choose(calls, known, decision)
+    # Plans and guards read the stored record, so only a fence starts before a new fork is stored.
+    is_stored = known.open is not None or _forks(known.cluster) == _forks(stored.cluster)
+    choose((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), known, decision)
 
     if known.open is None:  # An open procedure alone changes the record.
         before = {member.record.server_uuid: member.record for member in stored.cluster.members}
@@ -160,6 +170,10 @@ def decide(stored: DecisionInput) -> Decision:
     is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
     decision.is_settled = is_empty and _is_whole(known.cluster)
     return decision
+
+
+def _forks(cluster: Cluster) -> set[str]:
+    return {member.record.server_uuid for member in cluster.members if member.record.forked}
 
 
 def _first_match(table: Sequence[Rule[Effect]], member: Member, known: DecisionInput) -> Rule[Effect] | None:

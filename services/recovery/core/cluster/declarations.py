@@ -10,13 +10,15 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from services.recovery.core.cluster.classify import is_forked
+from services.recovery.core.cluster.notes import as_primary
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.recovery.core.servers.positions import applied_all
-from services.shared.mysql.extra_transactions import Has, Unknown, compare, extra_of
+from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -76,7 +78,7 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
         declaration = _succession(record, servers, writer)
 
     readings = {server.server_uuid: server for server in servers if server.reading.last_check_valid}
-    notes = [] if writer is None else [_as_primary(writer)]
+    notes = [] if writer is None else [as_primary(record, writer)]
     for member in record.members:
         if member.server_uuid == (writer or record).server_uuid:
             continue
@@ -102,7 +104,10 @@ def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instanc
         return _confirmation(record, servers, server)
     declaration = _succession(record, servers, server)
     rivals = [other for other in servers if other.leads and other.server_uuid != server.server_uuid]
-    notes = [_as_primary(server), *(MemberRecord(rival.server_uuid, rival.key, Role.DEPOSED) for rival in rivals)]
+    notes = [as_primary(record, server)]
+    for rival in rivals:
+        forked = is_forked(record.member(rival.server_uuid), rival)
+        notes.append(MemberRecord(rival.server_uuid, rival.key, Role.DEPOSED, forked=forked))
     fences = (f"{rival.key} is made read-only" for rival in rivals)
     return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))
 
@@ -149,9 +154,11 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
         reading = readings.get(member.server_uuid)
         if member.server_uuid == successor.server_uuid or member.role in (Role.DIVERGED, Role.COPYING):
             continue
-        extra = None if reading is None else extra_of(reading, successor)
-        if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)):
-            abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(extra or "")
+        match Unknown("it does not respond") if reading is None else compare(reading, successor):
+            case Has(transactions):
+                abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(transactions)
+            case Unknown() if member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL):  # Clients wrote to no others.
+                abandoned[member.endpoint] = ""
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
     if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy read-only {successor.key} off`")
@@ -178,11 +185,11 @@ def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, 
     branch = branch_of(server, servers)
     if any(member.server_uuid == record.server_uuid for member in branch):
         raise DeclarationRefused(f"the primary {record.endpoint} replicates from {server.key}")
-    notes = [_as_primary(server)]
+    notes = [as_primary(record, server)]
     for replica in branch[1:]:
         known = record.member(replica.server_uuid)
         role = Role.COPYING if known is not None and known.role is Role.COPYING else Role.REPLICA
-        notes.append(MemberRecord(replica.server_uuid, replica.key, role))
+        notes.append(MemberRecord(replica.server_uuid, replica.key, role, forked=is_forked(known, replica)))
     effects = [f"{server.key} is the primary of the new cluster {alias}" + ("" if server.writable else ", read-only")]
     effects += [f"{replica.key} is its replica" for replica in branch[1:]]
     effects.append(f"{alias} has the policy of the fleet")
@@ -210,6 +217,19 @@ def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Ins
         raise DeclarationRefused(f"{partner.key} is not a direct replica of {record.endpoint}")
     effect = f"{partner.key} is the co-primary of {record.endpoint}"
     return Declaration((effect,), RecordUpdate(partner=partner.server_uuid))
+
+
+def same_data(record: ClusterRecord, server: Instance) -> Declaration:
+    """End the fork of a member: an operator has compared or restored its rows. Its GTIDs then decide about its role."""
+    _require_own_data(record, server)
+    member = record.member(server.server_uuid)
+    if member is None or member.role is Role.PRIMARY:
+        raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
+    if not is_forked(member, server):
+        return Declaration((f"the GTIDs of {server.key} are not in doubt",))
+    note = replace(member, forked=False, process=server.process if server.read_only else 0)
+    effect = f"{server.key} counts as having the rows of {record.endpoint}, as far as it has the same GTIDs"
+    return Declaration((effect,), RecordUpdate(notes=(note,)))
 
 
 def acceptance(
@@ -324,10 +344,6 @@ def _source_among(server: Instance, others: Collection[Instance]) -> InstanceKey
     keys = {other.key for other in others}
     active = (channel.source for channel in server.channels if channel.io_state is not ThreadState.OFF)
     return next((source for source in active if source in keys), None)
-
-
-def _as_primary(server: Instance) -> MemberRecord:
-    return MemberRecord(server.server_uuid, server.key, Role.PRIMARY, server.process, position=server.executed_gtid_set)
 
 
 def _names(servers: Sequence[Instance]) -> str:

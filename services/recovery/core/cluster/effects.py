@@ -53,6 +53,17 @@ def exempt_as_replica(member: Member) -> MemberRecord:
     return replace(member.record, role=Role.REPLICA, process=0)
 
 
+def mark_forked(member: Member) -> MemberRecord:
+    """Record that it is forked. It is `diverged`, unless it is the primary, awaits its fence, or is being copied."""
+    role = member.role if member.role in (Role.PRIMARY, Role.DEPOSED, Role.COPYING) else Role.DIVERGED
+    return replace(member.record, role=role, forked=True)
+
+
+def accept_fork(member: Member) -> MemberRecord:
+    """Its data is now that of the cluster, so it is no longer forked; all other members are."""
+    return replace(member.record, forked=False)
+
+
 def keep(member: Member) -> MemberRecord:
     """Leave its record as it is."""
     return member.record
@@ -137,6 +148,11 @@ def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wa
     """Wait. The advice is to start the silent replicas, or to `forget` them."""
     remedy = remedies.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
+
+
+def advise_backup(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. No export finds the rows that differ, so the advice is a backup, and then `rebuild`."""
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_fork(member, known.primary))
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.classify import State, lost_of_record
+from services.recovery.core.cluster.classify import State, lost_of_record, new_rewind
 from services.recovery.core.cluster.decision import DecisionInput
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.model.finding import Finding
@@ -12,6 +12,7 @@ from services.recovery.core.servers.positions import common, executed, parsed, r
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance
+from services.shared.topology.process import started_after
 from services.shared.topology.role import Role
 
 # Failures.
@@ -86,10 +87,11 @@ def lost_in_restart(known: DecisionInput) -> str:
     primary, reading = known.primary, known.primary.reading
     if reading is None or reading.group is not None:
         return ""
-    rewound = parsed(reading.flavor, reading.rewind.gtid_set) if reading.rewind else None
+    rewind = new_rewind(primary.record, reading)
+    rewound = parsed(reading.flavor, rewind.gtid_set) if rewind else None
     lacking = (lost_of_record(primary.record, reading), rewound and without(rewound, executed(reading)))
     behind = abandoned(known.situation(primary.key), reading)
-    for holder in known.cluster.responding:
+    for holder in (member for member in known.cluster.responding if not member.is_forked):
         assert holder.reading is not None
         has = received(holder.reading, primary.key)
         # A writable primary is ahead of its own reading, and uses the GTIDs that it has lost again.
@@ -123,7 +125,7 @@ def is_compared_with_all(known: DecisionInput) -> bool:
     cluster, reading = known.cluster, known.primary.reading
     assert reading is not None
     probe_times = [replica.reading.last_checked_time for replica in cluster.snapshot.direct_replicas(reading.key)]
-    is_probed = all(time is not None and not reading.started_after(time) for time in probe_times)
+    is_probed = all(time is not None and not started_after(reading, time) for time in probe_times)
     if not is_probed or cluster.awaits_reading:
         return False
     behind = abandoned(known.situation(reading.key), reading)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from services.recovery.core.cluster.classify import ABSENT, NEW_PROCESS, State
+from services.recovery.core.cluster.classify import ABSENT, NEW_PROCESS, State, is_forked
 from services.recovery.core.cluster.record import MemberRecord
 from services.shared.mysql.extra_transactions import Comparison, Unknown, compare
 from services.shared.topology.channel import ThreadState
@@ -41,6 +41,10 @@ class Member:
     @property
     def is_absent(self) -> bool:
         return self.state in ABSENT
+
+    @property
+    def is_forked(self) -> bool:
+        return is_forked(self.record, self.reading)
 
     @property
     def takes_writes(self) -> bool:

@@ -12,14 +12,15 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from services.recovery.core.cluster.classify import is_forked
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import Unknown, compare, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -54,6 +55,13 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
     return known or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
 
 
+def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
+    """Return the record of a new primary. If it is forked, `decide` then marks the other members instead."""
+    forked = record is not None and is_forked(record.member(server.server_uuid), server)
+    position = server.executed_gtid_set
+    return MemberRecord(server.server_uuid, server.key, Role.PRIMARY, server.process, position=position, forked=forked)
+
+
 def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     """Return the roles that follow from steps, by the record when this leader began the recovery."""
     before, notes = run.cluster.record, []
@@ -61,7 +69,8 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
         member = _member(before, run.server(step.instance)) if step.instance is not None else None
         if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
             role = command_class(step).role_after(step, member.role, run.recovery)
-            notes += [replace(member, role=role)] if role is not None else []
+            is_copy = (step.kind, step.state) == (StepKind.COMPARE, StepState.DONE)
+            notes += [replace(member, role=role, forked=member.forked and not is_copy)] if role is not None else []
     return notes
 
 
@@ -75,11 +84,7 @@ def notes_of_publication(
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
     doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
-    notes = [
-        MemberRecord(
-            primary.server_uuid, primary.key, Role.PRIMARY, primary.process, position=primary.executed_gtid_set
-        )
-    ]
+    notes = [as_primary(record, primary)]
     for server in servers:
         member = _member(record, server)
         is_new = record is None or record.member(server.server_uuid) is None
@@ -142,7 +147,8 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
             yield from _owed_after_rollback(record, run)
     elif recovery.kind.attaches and recovery.state.promoted:
-        yield replace(subject, role=Role.REPLICA, process=server.process)
+        forked = subject.forked and not run.is_done(StepKind.COMPARE)
+        yield replace(subject, role=Role.REPLICA, process=server.process, forked=forked)
     elif recovery.change is not None:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
@@ -171,7 +177,8 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
         return role
-    if recovery.loss.gtid_set or extra_of(run.situation().as_writer(run.old_primary), run.successor) is None:
+    comparison = compare(run.situation().as_writer(run.old_primary), run.successor)
+    if recovery.loss.gtid_set or isinstance(comparison, Unknown):
         return Role.DIVERGED
     if recovery.kind.attaches and why_cannot_catch_up(run.old_primary, run.successor):
         return Role.DIVERGED

@@ -32,6 +32,7 @@ class MemberRecord:
         subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
         owes_writes: Of the primary: an operator has opened the cluster, or a recovery has blocked its writes and has
             neither replaced it nor rolled back.
+        forked: Its GTIDs may name other rows than on other members, so no comparison of GTIDs counts for it.
     """
 
     server_uuid: str
@@ -46,6 +47,7 @@ class MemberRecord:
     errant: ExtraTransactions | None = None
     subcluster: str = ""
     owes_writes: bool = False
+    forked: bool = False
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.registry_gates import Closed
@@ -109,6 +110,15 @@ def of_rebuild(server: Member) -> tuple[str, str]:
     if server.instance is not None and server.instance.allows_anonymous:
         return f"{server.key} may have transactions that the primary lacks", return_without_gtids(server.key)
     return f"the data of {server.key} differs from that of the primary", _rebuild(server)
+
+
+def of_fork(server: Member, primary: Member) -> tuple[str, str]:
+    is_noted = primary.instance is None or primary.instance.rewind is None
+    noted = "" if is_noted else f"`primacy acknowledge --rewind {primary.key} --reason WHY`, and "
+    return (
+        f"{server.key} cannot be compared: {FORKED}",
+        f"back it up; then {noted}`primacy rebuild {server.key}` replaces its data, and gives up the rows that differ",
+    )
 
 
 def _rebuild(server: Member) -> str:

@@ -17,11 +17,12 @@ from typing import Any, Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
-from services.recovery.core.servers.positions import executed, has_own_transactions, held, received, without
+from services.recovery.core.servers.positions import executed, held, own_transactions, received, without
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.core.steps.operations import apply_all
 from services.recovery.core.steps.rescue import RescueResult
+from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
@@ -274,7 +275,7 @@ class Situation:
             ThreadState.OFF in (channel.io_state, channel.sql_state) and not channel.sql_errno
             for channel in thawed.channels
         )
-        return is_stopped and (server.gtid_mode.upper() == "OFF" or has_own_transactions(server, self.primary))
+        return is_stopped and own_transactions(server, self.primary) != Same()
 
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:

@@ -13,7 +13,14 @@ from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import rebuild_order
 from services.recovery.core.servers.replicate_from import has_filters, why_not_replicate_from
-from services.shared.mysql.extra_transactions import extra_of, newest_by_server, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import (
+    Has,
+    Same,
+    Unknown,
+    compare,
+    newest_by_server,
+    why_cannot_catch_up,
+)
 from services.shared.topology.instance import Instance, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -141,14 +148,17 @@ def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, reb
             )
         return {server.key for server in joining}
     responding = (server for server in joining if rebuild and server.reading.last_check_valid)
-    return {server.key for server in responding if extra_of(server, primary)}
+    return {server.key for server in responding if compare(server, primary) != Same()}
 
 
 def _why_other_data(server: Instance, primary: Instance) -> str:
-    extra = extra_of(server, primary)
-    if extra is None:
-        return f"{server.key} is at {server.executed_gtid_set}, with transactions that {primary.key} may lack"
-    return f"{server.key} has {extra}, which {primary.key} lacks" if extra else why_cannot_catch_up(server, primary)
+    match compare(server, primary):
+        case Unknown():
+            return f"{server.key} is at {server.executed_gtid_set}, with transactions that {primary.key} may lack"
+        case Has(transactions):
+            return f"{server.key} has {transactions}, which {primary.key} lacks"
+        case Same():
+            return why_cannot_catch_up(server, primary)
 
 
 def needing_copy(record: ClusterRecord, name: str, notes: Iterable[MemberRecord] = ()) -> list[MemberRecord]:
@@ -170,12 +180,13 @@ def replacement(member: MemberRecord, server: Instance, primary: Instance, alias
 
 
 def _discarded(server: Instance, primary: Instance) -> str:
-    extra = extra_of(server, primary)
-    if extra is None:
-        return f"what it wrote since it last followed, up to {server.executed_gtid_set}, is exported and discarded"
-    return (
-        f"its transactions {extra} are exported and discarded" if extra else f"it has nothing that {primary.key} lacks"
-    )
+    match compare(server, primary):
+        case Unknown():
+            return f"what it wrote since it last followed, up to {server.executed_gtid_set}, is exported and discarded"
+        case Has(transactions):
+            return f"its transactions {transactions} are exported and discarded"
+        case Same():
+            return f"it has nothing that {primary.key} lacks"
 
 
 def _have_common_history(server: Instance, primary: Instance) -> bool:

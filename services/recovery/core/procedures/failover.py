@@ -40,8 +40,8 @@ from services.recovery.core.servers.positions import (
     Held,
     applied_all,
     by_position,
-    has_own_transactions,
     missing,
+    own_transactions,
     read_from,
     received,
 )
@@ -53,6 +53,7 @@ from services.recovery.core.steps.fence import FenceCommand, fence_step, lock_ou
 from services.recovery.core.steps.freeze import freeze_steps
 from services.recovery.core.steps.operations import EndRescue
 from services.recovery.core.steps.rescue import RescueCommand, end_rescue_step, rescue_step
+from services.shared.mysql.extra_transactions import Has
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -356,7 +357,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
         if server.writable and server.key not in (primary.key, *co_primaries, *situation.excluded)
         if server.key not in situation.cluster.replaced or server.key == situation.target
         if server.sources in ((), (primary.key,))
-        and (situation.acts_as_primary(server) or has_own_transactions(server, primary))
+        and (situation.acts_as_primary(server) or isinstance(own_transactions(server, primary), Has))
     ]
     if len(writers) != 1 or situation.target not in (None, writers[0].key):
         return None

@@ -92,7 +92,9 @@ def take_choice(run: Run, plan: Plan) -> None:
 def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
-    promote = keeping_closed(promote_step(successor, old_primary, run.recovery.interim), run.cluster)
+    # The other server of a pair keeps its channel, over which it would receive the rows of a fork.
+    predecessor = replace(old_primary, channels=()) if run.cluster.is_forked(old_primary) else old_primary
+    promote = keeping_closed(promote_step(successor, predecessor, run.recovery.interim), run.cluster)
     promote = _with_events(promote, successor, old_primary, run.situation())
     protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))
     if not protection and run.policy.loss_rule is not LossRule.LOSSLESS:

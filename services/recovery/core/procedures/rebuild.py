@@ -21,8 +21,16 @@ from services.recovery.core.steps.operations import InstallPlugin, dialect_of
 from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, clone_operations
 from services.recovery.core.steps.verify import verify_step
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.extra_transactions import extra_of, lost_own, written_as_replica
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
+from services.shared.mysql.extra_transactions import (
+    Comparison,
+    Has,
+    Same,
+    Unknown,
+    compare,
+    lost_own,
+    written_as_replica,
+)
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -45,7 +53,13 @@ def rebuild(run: Run) -> Procedure[None]:
         if not run.is_done(StepKind.COMPARE):
             yield from _compare(run, inventory)
         yield from require(verify_step(run.recovery.successor))
-        if errant := _errant(run) or written_as_replica(run.old_primary, run.successor):
+        # A backup may end with a writer that the primary no longer knows, so only a proven difference counts.
+        extra = _errant(run)
+        if (
+            errant := extra.transactions
+            if isinstance(extra, Has)
+            else written_as_replica(run.old_primary, run.successor)
+        ):
             clients = f"if privileged clients write to {server}, stop them first"
             raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks; {clients}")
         yield from attach(run)
@@ -77,14 +91,16 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
 
     # The record keeps the comparison from before a former leader's copy, which may have deleted the transactions.
     yield from fence(run) if run.recovery.last_step(StepKind.COPY) else fence_and_compare(run)
-    exported = _errant(run)
+    exported, position = _errant(run), run.old_primary.executed_gtid_set
     if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
         yield from require(Step(0, StepKind.EXPORT, run.recovery.failed))
 
     yield from _detach(run)
     yield from fence(run)
     yield from require(verify_step(run.recovery.successor))
-    if (errant := _errant(run)) and errant != exported:
+    errant = _errant(run)
+    has_moved = isinstance(errant, Unknown) and run.old_primary.executed_gtid_set != position
+    if has_moved or (isinstance(errant, Has) and errant != exported):
         raise Abort(
             f"its errant transactions have changed during the export; `primacy rebuild {copy.instance}` repeats it"
         )
@@ -117,10 +133,13 @@ def _detach(run: Run) -> Procedure[None]:
         yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
 
 
-def _errant(run: Run) -> GtidSet | None:
+def _errant(run: Run) -> Comparison:
     """Return what only the server has; MySQL sends a commit to replicas before it counts as executed."""
-    extra = extra_of(run.situation().as_writer(run.old_primary), run.successor)
-    return extra.without_uuids([run.successor.server_uuid]) if isinstance(extra, MysqlGtidSet) else extra
+    match compare(run.situation().as_writer(run.old_primary), run.successor):
+        case Has(MysqlGtidSet() as transactions):
+            return Has(errant) if (errant := transactions.without_uuids([run.successor.server_uuid])) else Same()
+        case comparison:
+            return comparison
 
 
 def plan_rebuild(situation: Situation) -> Plan:
@@ -229,6 +248,7 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
         if has_filters(replica) is False and not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)
+        if not situation.cluster.is_forked(replica)
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
 

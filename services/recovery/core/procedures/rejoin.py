@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
@@ -20,7 +21,7 @@ from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
-from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
@@ -89,12 +90,8 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
     if server.flavor is not primary.flavor or server.allows_anonymous or primary.allows_anonymous:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} and {primary.key} have no comparable GTIDs: attach it by hand"
-    for rewound in (primary, server) if situation.automatic or situation.kind is RecoveryKind.REBUILD else ():
-        if rewound.rewind is not None and rewound.rewind.reused:
-            return PlanRefusal.VETO, (
-                f"{rewound.key} has used GTIDs a second time, so no comparison or export finds all rows that only"
-                f" {server.key} has: back it up, then `primacy acknowledge --rewind {rewound.key} --reason WHY`"
-            )
+    if situation.cluster.is_forked(primary):
+        return PlanRefusal.VETO, f"{primary.key} has used GTIDs a second time, and is not confirmed as the primary"
     for source in server.sources:
         if only_copy := why_only_copy(server, source, [primary]):
             return PlanRefusal.QUARANTINED, only_copy
@@ -104,21 +101,24 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
 
 
 def _why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
-    extra, known, rebuild = extra_of(server, primary), situation.extra, f"`primacy rebuild {server.key}`"
-    if extra is None:
-        reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
-        return PlanRefusal.QUARANTINED, f"{reason}: {rebuild}"
-    if extra and not situation.without_imports(extra):
-        if not _may_follow_ahead_of_import(primary):
-            reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
-            return PlanRefusal.SUCCESSOR_LAGGING, f"{reason}; if the import has ended: {rebuild}"
-    elif extra:
-        is_harmless = known is not None and known.harmless and is_same_classification(known, extra)
-        seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"
-        return PlanRefusal.QUARANTINED, (
-            f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
-            f" {rebuild} exports them and replaces its data"
-        )
+    known, rebuild = situation.extra, f"`primacy rebuild {server.key}`"
+    if situation.cluster.is_forked(server):
+        return PlanRefusal.QUARANTINED, f"{server.key} cannot be compared: {FORKED}; back it up, then {rebuild}"
+    match compare(server, primary):
+        case Unknown(why):
+            reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
+            return PlanRefusal.QUARANTINED, f"{reason} ({why}): {rebuild}"
+        case Has(extra) if not situation.without_imports(extra):
+            if not _may_follow_ahead_of_import(primary):
+                reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
+                return PlanRefusal.SUCCESSOR_LAGGING, f"{reason}; if the import has ended: {rebuild}"
+        case Has(extra):
+            is_harmless = known is not None and known.harmless and is_same_classification(known, extra)
+            seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"
+            return PlanRefusal.QUARANTINED, (
+                f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
+                f" {rebuild} exports them and replaces its data"
+            )
     # A new installation has the server ID of the member that it replaces, so it would skip its transactions, too.
     if reason := why_cannot_catch_up(replace(server, server_uuid=situation.failed_uuid or server.server_uuid), primary):
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"

@@ -22,6 +22,7 @@ from services.recovery.core.steps.command import Command, GuardResult, StepResul
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import has_restarted, has_run_for
 from services.shared.topology.snapshot import TopologySnapshot
 
 T = TypeVar("T")
@@ -129,14 +130,16 @@ class Run:
         recovery = self.recovery
         if server.key != recovery.failed or not recovery.kind.begins_with_freeze:
             return False
-        has_reused_gtids = server.rewind is not None and server.rewind.reused and server.reading.last_check_valid
+        is_forked = server.reading.last_check_valid and self.cluster.is_forked(server)
         is_another = "" != server.server_uuid != recovery.failed_server_uuid != ""
-        return is_another or (has_reused_gtids and recovery.kind.counts_as_promotion)
+        return is_another or (is_forked and recovery.kind.counts_as_promotion)
 
     def was_promoted(self, server: Instance) -> bool:
         """Return whether a promotion without an answer has taken effect; a restart can make a server writable, too."""
-        has_restarted = server.uptime is None or server.uptime < self.now - (self.recovery.start_time or self.now)
-        return server.writable and server.key in self.recovery.maybe_promoted and not (has_restarted and server.sources)
+        is_same_process = has_run_for(server, self.now - (self.recovery.start_time or self.now))
+        return (
+            server.writable and server.key in self.recovery.maybe_promoted and (is_same_process or not server.sources)
+        )
 
     def situation(self, **facts: Any) -> Situation:
         """Return the input of plans and guards; `facts` are further fields."""
@@ -166,8 +169,7 @@ class Run:
         if self.is_other_server(server):
             server = absent(server, self.recovery.failed_server_uuid)
         before, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
-        has_restarted = (server.uptime or timedelta()) < (before.uptime or timedelta())
-        if before.read_only and server.read_only is False and promote is None and not has_restarted:
+        if before.read_only and server.read_only is False and promote is None and not has_restarted(before, server):
             self._made_writable.add(server.key)
         self.readings[server.key], self.read_times[server.key] = server, self.now
         self._merged = None

@@ -13,7 +13,7 @@ from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import change_topology, plan_change
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run, execute
-from services.shared.mysql.extra_transactions import extra_of, logged_alone
+from services.shared.mysql.extra_transactions import Has, Unknown, compare, logged_alone
 
 
 def move_for_standby(run: Run) -> Procedure[None]:
@@ -37,7 +37,11 @@ def plan_standby_move(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.SUCCESSOR_NOT_INDICATED, f"name the new source of {situation.failed}")
     source = instance_of(situation.snapshot, situation.target)
     for above in (instance_of(situation.snapshot, key) for key in source.sources):
-        if errant := extra_of(source, above) or logged_alone(source, [above]):
+        extra = compare(source, above)
+        if isinstance(extra, Unknown):
+            reason = f"{source.key} may have errant transactions, which would spread: {extra.why}"
+            return refused(situation, (), PlanRefusal.QUARANTINED, reason)
+        if errant := extra.transactions if isinstance(extra, Has) else logged_alone(source, [above]):
             reason = f"the errant transactions of {source.key} would spread ({errant}): `primacy rebuild {source.key}`"
             return refused(situation, (), PlanRefusal.QUARANTINED, reason)
     change = _change(situation)

@@ -29,6 +29,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import started_after
 from services.shared.topology.server import SemiSync
 from services.shared.topology.value import altered
 
@@ -206,7 +207,7 @@ def awaited_servers(situation: Situation) -> list[Instance]:
 
 def is_disturbed(situation: Situation, server: Instance) -> bool:
     """Return whether a server has restarted, or a recovery has changed its role, since the remembered state."""
-    has_restarted = server.started_after(situation.cluster.remembered.read_time.ToDatetime(UTC))
+    has_restarted = started_after(server, situation.cluster.remembered.read_time.ToDatetime(UTC))
     return has_restarted or server.key in situation.cluster.reassigned
 
 

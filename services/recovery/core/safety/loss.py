@@ -26,15 +26,16 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
 from services.recovery.core.servers.agents import LogOffer
-from services.recovery.core.servers.positions import Held, common, executed, missing, union, union_all
+from services.recovery.core.servers.positions import Held, common, empty_set, executed, missing, union, union_all
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import has_run_for, start_time, started_after
 from services.shared.topology.server import Flavor
 
 _LONGEST: Final = timedelta(days=365)
@@ -237,7 +238,7 @@ def _why_unproven(situation: Situation, successor: Instance) -> str:
 def why_crash_may_lose(recovery: Recovery, servers: Iterable[Instance]) -> str:
     """Return which of these servers may have lost transactions in a restart since a recovery began; empty = none."""
     for server in servers:
-        if recovery.start_time and server.started_after(recovery.start_time) and not flushes_each_commit(server):
+        if recovery.start_time and started_after(server, recovery.start_time) and not flushes_each_commit(server):
             return f"{server.key} has restarted meanwhile, and is not known to flush each commit"
     return ""
 
@@ -254,10 +255,10 @@ def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime
 
 def _has_kept_running(replica: Instance, failed: Instance, now: datetime) -> bool:
     """Return whether a server responds, and has not restarted since the last good probe of the primary."""
-    if not replica.reading.last_check_valid or replica.uptime is None:
+    if not replica.reading.last_check_valid:
         return False
     assert failed.reading.last_seen_time is not None
-    return replica.uptime > now - failed.reading.last_seen_time
+    return has_run_for(replica, now - failed.reading.last_seen_time)
 
 
 def _wait_count(failed: Instance) -> int:
@@ -292,11 +293,13 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
         primary: The current primary, read after the fence; None: it did not respond.
     """
     former, acknowledged = fence.reading, (recovery.loss or Loss(LossState.UNKNOWN)).acknowledged
-    only_there = extra_of(former, primary) if former is not None and primary is not None else None
-    if former is None or only_there is None:
-        reason = "the transactions of this server, or of the current primary, are not known"
+    comparison = Unknown("one of them was not read") if former is None or primary is None else compare(former, primary)
+    if isinstance(comparison, Unknown):
+        reason = f"the transactions of this server, or of the current primary, are not known: {comparison.why}"
         return Loss(LossState.UNKNOWN, "", reason, acknowledged=acknowledged), ExtraTransactions(reason=reason)
 
+    assert former is not None
+    only_there = comparison.transactions if isinstance(comparison, Has) else empty_set(former.flavor or Flavor.MYSQL)
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
     elif former.settings is not None and not flushes_each_commit(former):
@@ -309,7 +312,7 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
     extra = recovery.extra
     if extra is None or not is_same_classification(extra, only_there):
-        history = FormerPrimaryHistory(former.reading.last_checked_time, former.uptime, fence.wrote)
+        history = FormerPrimaryHistory(former.reading.last_checked_time, start_time(former), fence.wrote)
         extra = classify_errant(only_there, acknowledged, history)
     return Loss(state, str(only_there), proof, acknowledged=acknowledged), extra
 
@@ -374,12 +377,12 @@ class FormerPrimaryHistory:
     """What a former primary can have done since it was last seen as the primary.
 
     Attributes:
-        uptime: Uptime of its process at that time; None = not read.
+        start_time: When the process that was fenced had started; None = not read.
         wrote_since_start: That process has written transactions of its own to its binary log; None = not known.
     """
 
     fenced_time: datetime | None
-    uptime: timedelta | None
+    start_time: datetime | None
     wrote_since_start: bool | None
 
 
@@ -442,12 +445,11 @@ def _why_bound_ends(
     acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory, *, mysql: bool
 ) -> tuple[str, bool]:
     """Return why a former primary may have acknowledged commits beyond the bound, and whether that is certain."""
-    if history.uptime is None or history.fenced_time is None or acknowledged.found_time is None:
+    if history.start_time is None or history.fenced_time is None or acknowledged.found_time is None:
         return "it is not known whether it restarted since its failover", False
-    started = history.fenced_time - history.uptime
     # A supervisor may start the next process before the failover has found the bound.
-    has_restarted = acknowledged.process_ended or started > acknowledged.found_time
-    ended = started if has_restarted else history.fenced_time
+    has_restarted = acknowledged.process_ended or history.start_time > acknowledged.found_time
+    ended = history.start_time if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and ended >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
     if has_restarted and mysql and not acknowledged.process_ended:

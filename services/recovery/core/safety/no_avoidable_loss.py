@@ -36,10 +36,17 @@ from services.recovery.core.servers.positions import (
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.steps.sequences import NOT_YET_KNOWN
-from services.shared.mysql.extra_transactions import applied_position, extra_of, newest_by_server
+from services.shared.mysql.extra_transactions import (
+    Has,
+    Same,
+    applied_position,
+    compare,
+    newest_by_server,
+)
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import start_time
 from services.shared.topology.server import Flavor
 
 _OLDEST_READING: Final = timedelta(seconds=30)
@@ -75,9 +82,13 @@ def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey 
         originals.add(situation.failed)
     for key in sorted(originals):
         original = instance_of(situation.snapshot, key)
-        extra = extra_of(replica, original) if original.reading.last_check_valid and not original.channels else None
-        if extra is not None and not situation.without_imports(extra):
-            return key
+        if not original.reading.last_check_valid or original.channels:
+            continue
+        match compare(replica, original):  # One that cannot be compared may be of any age.
+            case Same():
+                return key
+            case Has(extra) if not situation.without_imports(extra):
+                return key
     return None
 
 
@@ -217,7 +228,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
     failure_time = situation.primary.reading.last_seen_time
     if not situation.automatic or not loss.gtid_set or failure_time is None:
         return ""
-    until = max(failure_time, candidate.start_time or failure_time) + situation.policy.replica_wait
+    until = max(failure_time, start_time(candidate) or failure_time) + situation.policy.replica_wait
     holders = [
         str(replica.key)
         for replica in situation.snapshot.direct_replicas(situation.failed)

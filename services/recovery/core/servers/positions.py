@@ -19,7 +19,7 @@ from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import StartReplica, StopReplica, dialect_of, sql_of
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
-from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, extra_of
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, written_as_replica
 from services.shared.mysql.gtid import (
     GtidFormatError,
     GtidSet,
@@ -253,7 +253,8 @@ def held(
         own = everything.only_uuids(uuid for uuid in replica_uuids if uuid)
         errant = union(errant, own.subtract(had))
     state = replica.mariadb_gtid_state
-    if state and state.replica_position and replica.key not in failed.sources and has_own_transactions(replica, failed):
+    is_comparable = had is not None and replica.key not in failed.sources
+    if state and state.replica_position and is_comparable and own_transactions(replica, failed) != Same():
         replicated = received(replace(replica, executed_gtid_set=state.replica_position), failed.key) or everything
         everything, errant = replicated, missing(everything, replicated)
     foreign = from_other_sources(replica, failed.key, (had, *known)) if len(replica.channels) > 1 else None
@@ -335,15 +336,9 @@ def own_transactions(server: Instance, primary: Instance | None) -> Comparison:
     if primary is None or type(known) is not type(has):
         return Unknown("the primary was not read")
     if isinstance(has, MariadbGtidSet):
-        return compare(server, primary)
+        comparison = compare(server, primary)
+        if isinstance(comparison, Unknown) and (newest := written_as_replica(server, primary)):
+            ranges = (f"{gtid}-{gtid.rpartition('-')[2]}" for gtid in newest.split(","))
+            return Has(MariadbGtidSet.parse(",".join(ranges)))
+        return comparison
     return Has(lacking) if (lacking := without(own, known)) else Same()
-
-
-def has_own_transactions(server: Instance, primary: Instance) -> bool:
-    """Return whether a server has written transactions that its primary lacked when it was last read."""
-    has, known = executed(server), executed(primary)
-    if isinstance(has, MysqlGtidSet) and isinstance(known, MysqlGtidSet):
-        return bool(has.only_uuids(filter(None, [server.server_uuid])).subtract(known))
-    if isinstance(has, MariadbGtidSet) and isinstance(known, MariadbGtidSet):
-        return has != has.without_servers([server.server_id]) and extra_of(server, primary) != empty_set(Flavor.MARIADB)
-    return bool(server.errant_gtid_set)
