@@ -339,6 +339,7 @@ async def role_that_people_move_is_followed_by_the_directory(
     await replicate(old, new)
     # A writer that is seen before its predecessor follows it is adopted by a recovery.
     await seen(suite, lambda known: reads_from(known, old) == [new.endpoint] and known[old.endpoint].read_only)
+    await seen(suite, lambda known: instance_from_proto(known[old.endpoint]).replicating)
     await new.execute("SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF")
 
     async def told() -> primary_pb2.Primary | None:
@@ -346,7 +347,8 @@ async def role_that_people_move_is_followed_by_the_directory(
 
     after = await eventually(told, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     assert after is not None
-    assert (after.cluster_id, after.epoch, after.recovery_id) == (before.cluster_id, before.epoch + 1, "")
+    expected = before.cluster_id, before.epoch + 1, ""
+    assert (after.cluster_id, after.epoch, after.recovery_id) == expected, suite.logs()
     assert after.former[0].server_uuid == old.server_uuid
     assert await writable(tuple(fleet)) == [new]
     assert len(await suite.node(1).recoveries()) == recoveries
