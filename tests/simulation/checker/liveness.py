@@ -68,6 +68,8 @@ class Liveness:
         self._truth = truth
         self._standing: _Standing | None = None
         self._debt: _Debt | None = None
+        self._within_s = 0.0
+        """The longest time that a debt of the present outage has allowed: one debt continues the clock of another."""
         self._needs_repair = False
         """A debt of the present outage is one that the end of a fault would not have paid."""
         self._absent: set[Server] = set()
@@ -141,7 +143,8 @@ class Liveness:
         self._debt = debt = self._writes_owed(cluster, primary)
         self._needs_repair |= debt is not None and debt.violation is not Violation.NO_COMMITS
         owed_s = truth.watch.update("writes are owed", debt)
-        if debt is not None and owed_s > debt.within_s + self._retry_s(cluster):
+        self._within_s = max(debt.within_s, self._within_s if owed_s > 0 else 0.0) if debt else 0.0
+        if debt is not None and owed_s > self._within_s + self._retry_s(cluster):
             truth.tally.violate(debt.violation, debt.evidence)
         for member in cluster.members:
             self._judge_return(cluster, primary, member)
