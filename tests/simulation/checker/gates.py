@@ -104,7 +104,7 @@ class Gates:
         if switch := truth.orders.why_hands_off(str(recovery.failed), truth.world.now_s - age_s):
             return f"despite the operator's {switch}"
         server, began_s = truth.world.server_at(recovery.failed), truth.world.now_s - age_s
-        if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server is not None and server.origin is Origin.PRIMACY:
+        if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server and server.origin is not Origin.PERSON:
             return ""  # primacy undoes its own fence; the policy and the hold are about what a person has done.
         if recovery.kind in _ENABLED and not any(map(_ENABLED[recovery.kind], truth.orders.policies)):
             return "although the policy has switched that off"
