@@ -265,7 +265,8 @@ class Checker:
         if operation.enables_writes and server.variables.read_only:
             self.observe()
             is_new = server is not cluster.published and server not in self._promotions.unpublished
-            if is_new and recovery.started_by == AUTOMATIC:
+            is_adopted = server in cluster.touched and recovery.requested_successor == server.key
+            if is_new and recovery.started_by == AUTOMATIC and not is_adopted:
                 self._gates.judge_need(cluster, recovery)
                 self._waits.before_promotion(cluster, server, recovery)
             self._promotions.before_writes(cluster, server, recovery)
