@@ -3,7 +3,7 @@
 Three nodes with default settings on this machine; each run deploys a semi-synchronous primary with two replicas, lets
 an application write to it, kills it, and measures from the last write it acknowledged to the first that its successor
 did. `PROFILE` selects the servers and their load (see `profiles`), `MODE` the fault. Every line of the output states
-the conditions, as read before the fault.
+the conditions, as read before the fault. `stated_outage_ms` is what primacy has recorded for the same failovers.
 
 Modes: `kill` kills the primary with SIGKILL, `stop` hangs it with SIGSTOP and wakes it when the failover is over,
 `leader` kills the node that leads together with the primary; `switchover` lets the primary, which is well, hand over to
@@ -112,6 +112,7 @@ class Figures:
     configuration: dict[str, object] = field(default_factory=dict)
     usage: list[dict[str, float]] = field(default_factory=list)
     outages_ms: list[float] = field(default_factory=list)
+    stated_ms: list[float] = field(default_factory=list)
     phases_ms: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     late_ms: list[float] = field(default_factory=list)
     added_ms: list[float] = field(default_factory=list)
@@ -403,6 +404,10 @@ def _suspect_ms(recovery: recovery_pb2.Recovery, killed: float) -> float:
 
 def _collect(figures: Figures, outage: Outage, recovery: recovery_pb2.Recovery, watch: WritableWatch) -> None:
     figures.outages_ms.append(outage.duration_ns / 1e6)
+    if recovery.HasField("outage"):
+        figures.stated_ms.append(recovery.outage.ToNanoseconds() / 1e6)
+    stated = f"{figures.stated_ms[-1]:.0f} ms" if recovery.HasField("outage") else "none"
+    progress(f"outage: the application measured {figures.outages_ms[-1]:.0f} ms, primacy states {stated}")
     figures.double.append(watch.double_writer_samples)
     for phase in recovery.phases:
         figures.phases_ms[phase.phase].append(phase.elapsed.ToTimedelta().total_seconds() * 1e3)
@@ -411,6 +416,7 @@ def _collect(figures: Figures, outage: Outage, recovery: recovery_pb2.Recovery, 
 def _report(figures: Figures, setup: Setup) -> None:
     mode, facts = setup.mode, {**figures.configuration, **median_usage(figures.usage), **setup.facts}
     report(BENCH, mode, "write_outage_ms", figures.outages_ms, **facts)
+    report(BENCH, mode, "stated_outage_ms", figures.stated_ms, **facts)
     report(BENCH, mode, f"write_outage_behind_{mode}_ms", figures.routed_ms, **facts)
     report(BENCH, mode, f"added_by_{mode}_ms", figures.added_ms, **facts)
     report(BENCH, mode, "late_write_outage_ms", figures.late_ms, **facts)

@@ -39,6 +39,7 @@ async def hand_over_again_and_again(
         assert recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED, recovery
         figures["write_block_ms"].append(recovery.write_block.ToTimedelta().total_seconds() * 1e3)
         figures["write_outage_ms"].append(outage.duration_ns / 1e6)
+        figures["stated_outage_ms"].append(recovery.outage.ToNanoseconds() / 1e6)
         for phase in recovery.phases:
             figures[f"phase_{phase.phase}_ms"].append(phase.elapsed.ToTimedelta().total_seconds() * 1e3)
         lost += len(await writer.lost_ids(target))

@@ -15,6 +15,7 @@ to 8.4. `crowd` has a third client: 800 connections that HAProxy holds during th
 | `read_only_errors` | those that a read-only server refused, with error 1290 |
 | `unknown_outcomes` | those whose commit was sent, but not answered |
 | `longest_stall_ms` | longest time between two commits |
+| `stated_outage_ms` | longest outage that primacy has recorded for that work; 0 = none |
 | `slowest_call_ms` | longest transaction, from its checkout to its end; for the crowd, the wait for a greeting |
 | `lost_acknowledged_writes` | rows that are missing on the primary afterwards |
 """
@@ -58,6 +59,7 @@ METRICS: Final = (
     "read_only_errors",
     "unknown_outcomes",
     "longest_stall_ms",
+    "stated_outage_ms",
     "slowest_call_ms",
     "lost_acknowledged_writes",
 )
@@ -143,7 +145,7 @@ async def switch_over(installation: Installation, *, may_be_partial: bool = Fals
     else:
         assert recovery.state == recovery.STATE_SUCCEEDED, errors
     block = next(step for step in recovery.steps if step.kind == recovery_pb2.STEP_KIND_BLOCK)
-    progress(f"recorded stall: {recovery.stall.ToMilliseconds()} ms; {block.outcome}")
+    progress(block.outcome)
 
 
 async def switch_over_with_crowd(installation: Installation) -> Metrics:
@@ -312,6 +314,7 @@ async def measure(installation: Installation, work: Case, *, is_busy: bool = Fal
     fleet, suite = installation.fleet, installation.suite
     await installation.settled()
     nodes = [node.node.endpoint(Service.CONSENSUS) for node in suite.nodes]
+    earlier = {recovery.recovery_id for recovery in await (await suite.leader()).recoveries()}
     with (
         with_client(fleet, installation.cluster, nodes) as python,
         through_proxy(fleet, installation.proxy_port) as haproxy,
@@ -321,6 +324,8 @@ async def measure(installation: Installation, work: Case, *, is_busy: bool = Fal
             metrics = await work(installation) or {}
         await _await_commits(python, haproxy)
     primary = await installation.primary()
+    recoveries = (one for one in await (await suite.leader()).recoveries() if one.recovery_id not in earlier)
+    stated_ms = max((recovery.outage.ToNanoseconds() / 1e6 for recovery in recoveries), default=0)
     for client, application in {"python": python, "haproxy": haproxy}.items():
         for error in sorted(set(application.errors)):
             progress(f"{client}: {error}")
@@ -330,6 +335,7 @@ async def measure(installation: Installation, work: Case, *, is_busy: bool = Fal
             application.read_only_count,
             application.unknown_count,
             application.longest_stall_ms,
+            stated_ms,
             application.slowest_call_ms,
             len(lost),
         )

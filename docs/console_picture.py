@@ -24,8 +24,9 @@ _FAILOVER_AGE: Final = timedelta(minutes=12)
 _LAGS_S: Final = {9: 1, 10: 2, 11: 1, 37: 1, 38: 3, 39: 4, 40: 2}
 """By minutes before now."""
 _STORY: Final = health_pb2.Story(
-    headline="writes work. Failed over 12 min ago, shop-1 -> shop-2: 0.4 s, nothing lost.",
-    details=["Protection is reduced: shop-1 (site fra) is down. It will rejoin by itself."],
+    now="writes work on shop-2, but protection is reduced.",
+    why=["shop-1 (site fra) is down.", "shop-1 will rejoin by itself."],
+    earlier="failed over 12 min ago, shop-1 -> shop-2, 0.4 s without writes, nothing lost.",
 )
 
 

@@ -136,6 +136,7 @@ async def _run_phases(fleet: Fleet) -> None:
     if is_whole(fleet) and not checker.open_recoveries:
         await checker.statements.judge_alarms(cluster)
         await _fail_again(fleet)
+        note_status(fleet)
 
 
 async def _inject_faults(fleet: Fleet) -> None:
@@ -149,6 +150,7 @@ async def _inject_faults(fleet: Fleet) -> None:
         nemesis = Nemesis(fleet, event, snapshots)
         begun.append((random.Random(-event.seed - 1).random(), nemesis, world.spawn(nemesis.run())))
     await asyncio.sleep(scenario.last_pause_s)
+    note_status(fleet)
     ending = sorted((entry for entry in begun if not entry[1].never_ends), key=lambda entry: entry[0])
     for rank, nemesis, task in ending:
         if not task.done():

@@ -9,9 +9,10 @@ from tests.simulation.promises import health_of
 
 
 def note_status(fleet: Fleet) -> None:
-    """Note the verdict on the first cluster, its headline and the recommended action."""
+    """Note the verdict on the first cluster and its story, as one entry with a line for each sentence."""
     health = health_of(fleet)
-    verdict = health_pb2.Verdict.Name(health.verdict).removeprefix("VERDICT_").lower()
-    fleet.world.note(f"  status {verdict}: {health.story.headline}", " ".join(health.story.details))
-    if health.story.action:
-        fleet.world.note(f"  to do: {health.story.action}")
+    if not health.verdict:
+        return
+    story, verdict = health.story, health_pb2.Verdict.Name(health.verdict).removeprefix("VERDICT_").lower()
+    to_do, earlier = story.action and f"To do: {story.action}", story.earlier and f"Earlier: {story.earlier}"
+    fleet.world.note("\n    ".join(filter(None, (f"  status {verdict}: {story.now}", *story.why, to_do, earlier))))

@@ -58,7 +58,7 @@ def test_roll_upgrades_with_one_switchover_and_no_alarm(flavor: Flavor, policy: 
         await asyncio.sleep(8)
         assert serviced == (["r1.dc2", "r2.dc3", "p.dc1"] if topology == THREE else ["r2.dc3", "r1.dc2", "p.dc1"])
         assert (cluster.epoch, list(cluster.defects()), alarms) == (2, [], [])
-        assert health_of(fleet).last_promotion.HasField("stall")
+        assert health_of(fleet).last_promotion.HasField("outage")
 
     run(script, topology, policy, flavor, node_count=1)
 

@@ -21,6 +21,7 @@ from services.ctl.views.plan import change_plan_lines, plan_lines, run_plan_line
 from services.ctl.views.recoveries import recoveries_lines, result_lines, summary_lines
 from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
+from services.recovery.health.sentences import Sentence
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.server import Flavor
@@ -98,10 +99,10 @@ def test_lost_site_is_told_as_a_failover_that_needs_no_operator() -> None:
                 await asyncio.sleep(1)
                 assert "no recovery exists" not in status(fleet)
             story = re.fullmatch(
-                r"WARNING: \S+: writes work\. Failed over just now, p\.dc1 -> r\d\.dc\d: ([\d.]+) s, nothing lost\."
-                r" Protection is reduced: p\.dc1 \(site dc1\) is down\. It will rejoin by itself.*"
-                r" Automatic failover is on hold for 60 more minutes, because one has just happened\."
-                r" Nothing to do\. .*",
+                r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\. p\.dc1 \(site dc1\) is down\."
+                r" p\.dc1 will rejoin by itself.* Automatic failover is on hold until every server has been back and"
+                r" healthy for a minute, for 60 min at most\. Nothing to do\. .*"
+                r" Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",
                 status(fleet),
             )
             assert story
@@ -117,13 +118,13 @@ def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> No
     async def script(fleet: Fleet) -> None:
         cluster = fleet.clusters[0]
         await fail(fleet, cluster.members[0])
-        assert "the last writes may be lost. Protection is reduced: p.dc1 (site dc1) is down. Keep its" in status(fleet)
+        assert re.search(r"p\.dc1 \(site dc1\) is down\. Keep the data .* the last writes may be lost", status(fleet))
         second = cluster.published
         assert second is not None
         await fail(fleet, second, 10)
         assert re.match(
-            rf"CRITICAL: \S+: writes fail: the primary {second.host} \(site dc\d\) is down\."
-            r" primacy waits: automatic failover is on hold for 60 more minutes",
+            rf"CRITICAL: \S+: writes FAIL for 1\d s\. The primary {second.host} \(site dc\d\) is down\."
+            r" p\.dc1 \(site dc1\) is down\. Automatic failover is on hold for 60 more minutes.* To do: .* Earlier: ",
             status(fleet),
         )
         screens = await other_screens(fleet)
@@ -149,7 +150,7 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         cluster = fleet.clusters[0]
         assert await fleet.workstation.run(command)
         await fail(fleet, cluster.members[0], 10)
-        assert "writes fail: the primary p.dc1 (site dc1) is down. primacy waits: " in status(fleet)
+        assert " s. The primary p.dc1 (site dc1) is down. primacy waits, because " in status(fleet)
         await other_screens(fleet)
         assert (await follow_advice(fleet)).startswith(advice)
         assert cluster.published is not cluster.members[0]
@@ -213,11 +214,69 @@ def test_lost_region_is_told_by_its_former_primary_first() -> None:
         await fail(fleet, region[0], 10)
         assert await fleet.workstation.run("failover shop --to dr")
         await asyncio.sleep(25)
-        assert "Protection is reduced: p.dc1 (site dc1) is down. Keep its data" in status(fleet)
+        assert re.search(r"is reduced\. p\.dc1 \(site dc1\), .* are down\. Keep the data of p\.dc1", status(fleet))
         assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
         assert "GTIDs" not in str(health_of(fleet))
 
     run(script, "p@dc1 -> a@dc1 b@dc2 s1@dc3(s2@dc3)", standby_site="dc3", node_count=1)
+
+
+def test_durability_that_was_lowered_to_promote_a_standby_is_recalled_until_it_is_set_again() -> None:
+    async def script(fleet: Fleet) -> None:
+        *region, _, _ = fleet.clusters[0].members
+        for server in region:
+            server.kill()
+        await fail(fleet, region[0], 10)
+        assert not await fleet.workstation.run("failover shop --to dr")
+        assert await fleet.workstation.run("policy set shop --durability async")
+        assert await fleet.workstation.run("failover shop --to dr")
+        await asyncio.sleep(10)
+        assert Sentence.DURABILITY_LOWERED() in health_of(fleet).story.why
+        assert await fleet.workstation.run("policy set shop --durability async")
+        await asyncio.sleep(3)
+        assert Sentence.DURABILITY_LOWERED() not in health_of(fleet).story.why
+
+    run(script, "p@dc1 -> a@dc1 b@dc2 s1@dc3(s2@dc3)", STRICT, standby_site="dc3", node_count=1)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        replica = fleet.clusters[0].members[1]
+        with fleet.world.cut(replica.host):
+            fleet.checker.on_fault()
+            await asyncio.sleep(22)
+            assert re.match(
+                r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
+                r" r1\.dc2 \(site dc2\) is down\. To do: start or repair a replica",
+                status(fleet),
+            )
+        fleet.checker.on_fault()
+
+    run(script, "p@dc1 -> r1@dc2", STRICT, flavor=flavor, node_count=1)
+
+
+def test_outage_stays_open_while_the_new_primary_cannot_commit() -> None:
+    async def script(fleet: Fleet) -> None:
+        await fail(fleet, fleet.clusters[0].members[0], 30)
+        assert re.match(r"CRITICAL: \S+: writes FAIL for 3\d s\. Commits on r1\.dc2:3306 wait", status(fleet))
+        assert status(fleet).endswith("Earlier: failed over just now, p.dc1 -> r1.dc2, nothing lost.")
+        assert "succeeded-with-losses (writes not confirmed)" in (await other_screens(fleet))["recoveries"]
+
+    run(script, "p@dc1 -> r1@dc2", STRICT, node_count=1)
+
+
+def test_hold_of_a_cluster_that_is_whole_again_ends_as_stated() -> None:
+    async def script(fleet: Fleet) -> None:
+        former = fleet.clusters[0].members[0]
+        await fail(fleet, former, 5)
+        former.start()
+        await asyncio.sleep(25)
+        assert f"{Sentence.HOLD_UNTIL_HEALTHY()} Nothing to do." in status(fleet)
+        await asyncio.sleep(60)
+        assert status(fleet).startswith("healthy")
+
+    run(script, THREE, node_count=1)
 
 
 def test_failed_rejoin_is_told_with_its_error() -> None:
@@ -230,7 +289,7 @@ def test_failed_rejoin_is_told_with_its_error() -> None:
             await asyncio.sleep(45)
             assert await fleet.world.until(lambda: not fleet.checker.open_recoveries, 30)
             await asyncio.sleep(2)
-            assert "the rejoin of p.dc1:3306 has failed: attach at" in status(fleet)
+            assert "The rejoin of p.dc1:3306 has failed (attach at" in status(fleet)
         fleet.checker.on_fault()
 
     run(script, THREE, node_count=1)
@@ -241,7 +300,7 @@ def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
         replica = fleet.clusters[0].members[2]
         assert await fleet.workstation.run(f"drain {replica.key}")
         await fail(fleet, replica, 15)
-        assert re.search(r"A failover is at risk: .*would acknowledge \(accepted: \S+ is drained by", status(fleet))
+        assert re.search(r"would acknowledge \(\S+ is drained by", status(fleet))
         replica.start()
         fleet.checker.on_fault()
         assert await fleet.workstation.run(f"undrain {replica.key}")
@@ -255,7 +314,7 @@ def test_policy_is_set_for_a_cluster_by_its_name() -> None:
         assert await fleet.workstation.run(f"name set {fleet.clusters[0].cluster_id} shop")
         assert await fleet.workstation.run("policy set shop --mode advise")
         await asyncio.sleep(3)
-        assert "shop: writes work on p.dc1. No automatic failover: the mode is advise." in status(fleet)
+        assert "shop: writes work on p.dc1. There is no automatic failover (the mode is advise)." in status(fleet)
 
     run(script, THREE, node_count=1)
 
@@ -268,7 +327,7 @@ def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
         await asyncio.sleep(7)
         assert "To do: wait a few seconds" in status(fleet)
         await asyncio.sleep(15)
-        assert "writes work on p.dc1. Protection is reduced: r2.dc3:3306: its IO thread is stopped." in status(fleet)
+        assert "on p.dc1, but protection is reduced. On r2.dc3:3306, the IO thread is stopped." in status(fleet)
         assert await follow_advice(fleet) == "replication start r2.dc3:3306"
         assert status(fleet).startswith("healthy")
 

@@ -63,8 +63,8 @@ def test_the_scenario_of_a_seed_is_read_back_from_its_transcript() -> None:
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("Failed over 2 min ago, p.dc1:3306 -> r1.dc2: 0.1 s", "Failed over TIME ago, p.dc1 -> r1.dc2: TIME"),
-        ("Failed over just now", "Failed over TIME ago"),
+        ("failed over 2 min ago, p.dc1:3306 -> r1.dc2, 0.1 s", "failed over TIME ago, p.dc1 -> r1.dc2, TIME"),
+        ("failed over just now", "failed over TIME ago"),
         ("it has 1 transaction: 0-11-15-52,7-12-3.", "it has N transactions: GTIDS."),
         ("it lost 291cd90b-bf9e-5503-a328-fb57edfda405:3-9:12", "it lost GTIDS"),
         ("acknowledge 291cd90b-bf9e-5503-a328-fb57edfda405 --reason", "acknowledge ID --reason"),

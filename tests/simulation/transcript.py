@@ -7,7 +7,7 @@
     ----
     the outline of the round
 
-The output has no times, IDs, numbers or error texts, so that only a change of behaviour changes it.
+The output has no times, IDs or numbers, so that only a change of behaviour or of the wording of `status` changes it.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ def _monitored(cluster_id: str) -> health_pb2.ClusterHealth:
     condition = analysis_pb2.Condition(
         type=Condition.TYPE_MONITORED, status=Condition.STATUS_TRUE, evidence="all servers are probed"
     )
-    story = health_pb2.Story(headline="writes work.")
+    story = health_pb2.Story(now="writes work.")
     return health_pb2.ClusterHealth(
         cluster_id=cluster_id, verdict=health_pb2.VERDICT_HEALTHY, conditions=[condition], story=story
     )
@@ -123,7 +123,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         cluster.conditions.add(
             type=cluster.cause, status=Condition.STATUS_FALSE, severity=finding.severity, evidence=text, remedy=remedy
         )
-        cluster.story.CopyFrom(health_pb2.Story(headline=text, action=remedy))
+        cluster.story.CopyFrom(health_pb2.Story(now=text, action=remedy))
         self._fleet = health_pb2.FleetHealth(verdict=cluster.verdict, summary=text)
         self.send("WatchHealth", health_pb2.WatchHealthResponse(fleet=self._fleet, changed=[cluster]))
 

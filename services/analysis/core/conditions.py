@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from primacy.analysis.v1 import analysis_pb2 as pb
 
 from services.analysis.core.checks.catalogue import PROBLEMS
-from services.analysis.core.checks.outages import unblock_commits
+from services.analysis.core.checks.outages import unblock_commits, why_commits_wait
 from services.analysis.core.description import is_pending, place_of, remedy, severity_of
 from services.analysis.core.kinds import Claim, NoticeKind, code_of
 from services.analysis.core.model import Finding, Reported
@@ -43,13 +43,14 @@ _NEVER_ACCEPTED: Final = frozenset(
 
 
 class Gap(NamedTuple):
-    """Evidence that a proof lacks."""
+    """Evidence that a proof lacks. It is critical if all that is known suggests that no commit completes."""
 
     instance: InstanceKey | None
     text: str
     remedy: str = ""
     patience: timedelta = PATIENCE
     accepted: str = ""
+    is_critical: bool = False
 
 
 def _unread(servers: Iterable[Instance]) -> Iterator[Gap]:
@@ -124,9 +125,10 @@ def _open(view: ClusterView) -> Iterator[Gap]:
     for writer in view.writers:
         # A primary counts the connection of a vanished replica until TCP gives up.
         if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
-            yield Gap(writer.key, "its commits wait for a replica, and none is seen to receive", unblock_commits(view))
+            text = f"commits on {writer.key} wait for a replica, and none is seen to receive"
+            yield Gap(writer.key, text, unblock_commits(view), is_critical=True)
         if writer.commit_wait is not None:
-            yield Gap(writer.key, f"its commits wait: {writer.commit_wait.cause.text}", "see SHOW PROCESSLIST there")
+            yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait, view))
 
 
 def _is_receiving(replica: Instance) -> bool:
@@ -264,7 +266,7 @@ class Conditions:
             evidence=_about(gap.instance, gap.text),
             remedy=gap.remedy or f"`primacy explain {gap.instance}` shows its last reading",
             instance=str(gap.instance) if gap.instance else "",
-            severity=pb.SEVERITY_WARNING,
+            severity=pb.SEVERITY_CRITICAL if gap.is_critical else pb.SEVERITY_WARNING,
             accepted=how,
             pending=pending,
         )
@@ -324,4 +326,8 @@ def _further(causes: Sequence[pb.Condition], shown: pb.Condition) -> list[pb.Con
 
 
 def _about(key: InstanceKey | None, text: str) -> str:
-    return text if key is None or str(key) in text else f"{key}: {text}"
+    """Return a clause that names its server; checks write "it" and "its" for that server."""
+    if key is None or str(key) in text:
+        return text
+    word, _, rest = text.partition(" ")
+    return f"{key} {rest}" if word == "it" else f"on {key}, {'the' if word == 'its' else word} {rest}"

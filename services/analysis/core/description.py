@@ -92,8 +92,8 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
     FindingKind.DEAD_GROUP_MEMBER_WITH_REPLICAS: (
         "{it}, a member of a replication group, does not respond and none of its replicas replicates"
     ),
-    FindingKind.PRIMARY_CANNOT_COMMIT: "{it} responds, but cannot commit: {wait_cause}",
-    FindingKind.STALLED_PRIMARY: "{it} has been unable to commit for longer than the stall timeout: {wait_cause}",
+    FindingKind.PRIMARY_CANNOT_COMMIT: "{it} responds, but cannot commit ({wait_cause})",
+    FindingKind.STALLED_PRIMARY: "{it} has been unable to commit for longer than the stall timeout ({wait_cause})",
     FindingKind.PRIMARY_WITHOUT_REPLICAS: "{it} is a primary without replicas",
 }
 _WARNINGS: Final[Mapping[StructureWarning, str]] = {

@@ -80,7 +80,7 @@ async def switchover(
 
     Everything is checked before writes are blocked. If anything fails before the promotion, all changes are rolled back
     and the old primary accepts writes again. Exit code 0 if it succeeded, 5 if a replica or a router does not follow
-    the new primary, 1 if it failed or was cancelled; `stall` is the time during which applications could not commit.
+    the new primary, 1 if it failed or was cancelled; `outage` is the time in which applications could not commit.
     """
     # The new primary needs about as long to apply a long write.
     writes_s = 2 * parse_seconds(wait_for_writes) if wait_for_writes else 0

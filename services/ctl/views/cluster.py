@@ -101,8 +101,8 @@ def last_promotion_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> li
     promotion = cluster.last_promotion
     is_planned = promotion.kind == recovery_pb2.RECOVERY_KIND_SWITCHOVER
     kind = ", a switchover" if is_planned else ", a failover" if promotion.kind else ""
-    stall = f"; no writes for {duration_text(promotion.stall)}" if promotion.HasField("stall") else ""
-    return [line(f"last promotion: {age_text(promotion.publish_time, now)} ago{kind}{stall}")]
+    outage = f"; no writes for {duration_text(promotion.outage)}" if promotion.HasField("outage") else ""
+    return [line(f"last promotion: {age_text(promotion.publish_time, now)} ago{kind}{outage}")]
 
 
 def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list[Line]:

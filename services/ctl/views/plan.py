@@ -299,7 +299,16 @@ def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
         recovery_pb2.Recovery.STATE_CANCELLED: Mood.WARN,
     }
     word = enum_word(recovery_pb2.Recovery.State, recovery.state)
+    if recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
+        word += f" ({_what_is_lost(recovery)})"
     return Span(word, moods.get(recovery.state, Mood.PLAIN))
+
+
+def _what_is_lost(recovery: recovery_pb2.Recovery) -> str:
+    """Return what a partial success lacks. It is never data: the loss is stated separately."""
+    if count := len(recovery.lost_replicas):
+        return f"{count} {'replica' if count == 1 else 'replicas'}"
+    return "writes not confirmed" if recovery.outage_open else "a step failed"
 
 
 _WORDS: Final[dict[int, tuple[Callable[[str], Span], str]]] = {

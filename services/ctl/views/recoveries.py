@@ -263,8 +263,11 @@ def _started_by(recovery: pb.Recovery) -> str:
 
 def _write_block_line(recovery: pb.Recovery) -> list[Line]:
     lines = []
-    if recovery.HasField("stall"):
-        lines.append(line(strong("stall"), f" {duration_text(recovery.stall)} in which applications could not commit"))
+    if recovery.HasField("outage"):
+        outage = duration_text(recovery.outage)
+        lines.append(line(strong("outage"), f" {outage} in which applications could not commit"))
+    if recovery.outage_open:
+        lines.append(line(strong("outage"), " ", bad("not over"), " at the end; `primacy status` shows the present"))
     if recovery.HasField("write_block"):
         lines.append(line(strong("write block"), f" {duration_text(recovery.write_block)} without a writable primary"))
     return lines

@@ -54,7 +54,11 @@ def verdict_of(response: health_pb2.GetHealthResponse, *, of_cluster: bool) -> t
 
 
 def _headline(cluster: health_pb2.ClusterHealth) -> str:
-    return f"{cluster.name}: {cluster.story.headline}"
+    return f"{cluster.name}: {_first_line(cluster.story)}"
+
+
+def _first_line(story: health_pb2.Story) -> str:
+    return " ".join((story.now, *story.why[:1]))
 
 
 def health_lines(
@@ -90,7 +94,7 @@ def health_lines(
             lines += wrapped([line(total, dim("; see `primacy status CLUSTER`"))])
             break
         lines += story
-        if full or (len(clusters) == 1 and cluster.verdict == health_pb2.VERDICT_HEALTHY):
+        if full or (len(clusters) == 1 and cluster.verdict == health_pb2.VERDICT_HEALTHY and not cluster.story.earlier):
             lines += wrapped(indent(last_promotion_lines(cluster, now)))
         if full or len(clusters) == 1:
             lines += wrapped(indent([*map(standby_line, cluster.standbys), *planned_work_lines(cluster, now)]))
@@ -109,14 +113,16 @@ def _scope(cause: Condition) -> Cell:
 
 def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool) -> list[Line]:
     story = cluster.story
-    body = [line(sentence) for sentence in story.details]
+    body = [line(sentence) for sentence in story.why[1:]]
     if story.action:
         body += action_lines([story.action, *story.alternatives])
     elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
         body += [line(good("Nothing to do.")), *(line(dim("Optional: "), action) for action in story.alternatives)]
+    if story.earlier:
+        body.append(line(dim("Earlier: "), story.earlier))
     if with_extras:
         body += [*_rebuild_lines(cluster), *_agents_lines(cluster)]
-    return wrapped([line(verdict, strong(cluster.name), f": {story.headline}"), *indent(body)])
+    return wrapped([line(verdict, strong(cluster.name), f": {_first_line(story)}"), *indent(body)])
 
 
 def _group_lines(fleet: health_pb2.FleetHealth, now: datetime) -> list[Line]:

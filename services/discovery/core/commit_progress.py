@@ -20,7 +20,7 @@ class CommitProgress:
     """Tracks the position and the disk activity of a writable server.
 
     Attributes:
-        stands_still: The last probe showed no new transaction, so the next one must read the sessions. On a server that
+        stands_still: The last probe showed no completed commit, so the next one must read the sessions. On a server that
             commits they are never read, because it may have thousands.
     """
 
@@ -37,7 +37,9 @@ class CommitProgress:
             cause: See `wait_cause`.
             activity: The row of `select_disk_activity`; empty = not read.
         """
-        self.stands_still = instance.read_only is False and _position(before) == _position(instance)
+        # Commits are acknowledged in order. While one waits, clients that try again only make the binary log grow.
+        is_blocked = cause is WaitCause.SEMI_SYNC or _position(before) == _position(instance)
+        self.stands_still = instance.read_only is False and is_blocked
         if cause is None or not self.stands_still:
             cause = self._written = None
         elif cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):

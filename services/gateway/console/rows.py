@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.json_format import MessageToDict
@@ -159,8 +159,8 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         loss=loss,
         start=_milliseconds(record.register_time) or _milliseconds(recovery.start_time),
         end=_milliseconds(record.close_time) or _milliseconds(recovery.end_time),
-        blocked=(recovery.stall.ToMilliseconds() or recovery.write_block.ToMilliseconds() or None),
-        takeover=_takeover_ms(recovery),
+        outage=recovery.outage.ToMilliseconds() if recovery.HasField("outage") else None,
+        outageOpen=recovery.outage_open or None,
     )
 
 
@@ -209,22 +209,6 @@ def _condition(condition: analysis_pb2.Condition) -> Row:
         accepted=condition.accepted,
         pending=condition.pending or None,
     )
-
-
-_UNTIL_WRITABLE: Final = frozenset(
-    ("suspect", "confirm", "decide", "register", "plan", "apply", "catch_up", "promote", "block")
-)
-
-
-def _takeover_ms(recovery: recovery_pb2.Recovery) -> int | None:
-    """Return the time from the failure to a new writable primary; None if there is none."""
-    phases = {timing.phase: timing.elapsed.ToMilliseconds() for timing in recovery.phases}
-    if "promote" not in phases:
-        return None
-    if recovery.HasField("failure_time"):
-        undecided_ms = recovery.start_time.ToMilliseconds() - recovery.failure_time.ToMilliseconds()
-        phases["suspect"] = max(0, undecided_ms - phases.get("confirm", 0) - phases.get("decide", 0))
-    return sum(phases[name] for name in _UNTIL_WRITABLE & phases.keys())
 
 
 def group_row(status: consensus_pb2.GetStatusResponse, settings: Sequence[registry_pb2.Setting]) -> Row:

@@ -9,8 +9,7 @@ from typing import Final
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.repoint import ErrantResult
-from services.recovery.core.steps.verify import VerifyCommand
+from services.recovery.core.steps.verify import DifferenceResult, VerifyCommand
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.instance import Instance
@@ -33,7 +32,9 @@ async def verify(
     ]
     primary = command.instance
     must_commit = command.recovery.kind not in _ABOUT_ANOTHER_SERVER and not command.writes_closed
-    if primary is not None and must_commit and not differences[0] and (problem := await why_no_commits(primary)):
+    can_commit = primary is not None and not differences[0]
+    if primary is not None and must_commit and can_commit and (problem := await why_no_commits(primary)):
+        can_commit = False
         differences.append(f"applications cannot commit on {primary.key}: {problem}")
     former = command.former
     errant = "" if former is None else _errant(await read(former), states[0])
@@ -41,10 +42,10 @@ async def verify(
         differences.append(f"{former.key} has {errant}, which {states[0].key} lacks")
     number, differing = command.step.number, "; ".join(filter(None, differences))
     reading = states[0] if primary is not None and states[0].reading.last_check_valid else None
-    if errant:
-        return ErrantResult(number, StepState.FAILED, error=differing, reading=reading, errant=errant)
     if differing:
-        return StepResult(number, StepState.FAILED, error=differing, reading=reading)
+        return DifferenceResult(
+            number, StepState.FAILED, error=differing, reading=reading, can_commit=can_commit, errant=errant
+        )
     return command.done("every server is in the expected state", reading)
 
 

@@ -197,7 +197,8 @@ class HealthMonitor:
         self._budget_s = min(_CPU_BURST_S, self._budget_s + (now_s - self._budget_time_s) * _CPU_SHARE)
         self._budget_time_s = now_s
         pending = (key for key in self._assessed if self.clusters[key].verdict == pb.VERDICT_PENDING)
-        for queue in (self._waiting if self._budget_s > 0 else (), pending, self._assessed):
+        failing = (key for key in self._assessed if self.clusters[key].story.writes == pb.Story.WRITES_FAIL)
+        for queue in (self._waiting if self._budget_s > 0 else (), pending, failing, self._assessed):
             yield from islice(queue, _TURNS_PER_TICK)
 
     def _assess_group(self, topology: TopologySnapshot) -> list[Condition]:

@@ -101,7 +101,7 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
     crash = plan(situation, side_effects)
     if crash.successor is None:
         remedy = f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica"
-        evidence = f"a failover would be refused: {crash.refusal_reason}"
+        evidence = f"a failover would be refused, because {crash.refusal_reason}"
         return DryRun(None, not_ready("failover-refused", evidence, remedy, primary))
     worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
@@ -133,7 +133,7 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     silence = plan(situation, side_effects, until_writable=True, hangs=True)
     if silence.successor is not None:
         return None
-    evidence = f"a primary that hangs or is cut off would not be replaced: {silence.refusal_reason}"
+    evidence = f"a primary that hangs or is cut off would not be replaced, because {silence.refusal_reason}"
     remedy = "set a strict durability, require a fence by a hook, or relax the loss rule"
     return not_ready("silent-primary-refused", evidence, remedy, situation.failed)
 
@@ -152,7 +152,7 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
         is_excused = replica.downtime or replica.reading.has_failed
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
-            evidence = f"a failover to {failover.successor} would leave {replica.key} without a source: {why}"
+            evidence = f"a failover to {failover.successor} would leave {replica.key} without a source ({why})"
             reason, remedy = _REASONS[Harm.REPLICA_LOST]
             yield not_ready(reason, evidence, remedy.format(primary=failover.failed), replica.key)
 

@@ -1,14 +1,15 @@
-"""The story of a cluster, in the order of an operator's questions. Pure.
+"""The story of a cluster, in fixed slots with the present first: now, why, to do, earlier. Pure.
 
-Do writes work, was anything lost, is the cluster protected, must I act? The conditions have the evidence; this module
-only selects and orders it, and adds what the record and the journal know. Ids, timestamps and codes are left out.
+The conditions have the evidence, and `sentences.py` has the wording. This module only selects and orders, and adds what
+the record and the journal know. Ids, timestamps and codes are left out.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
@@ -16,14 +17,15 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.healing import lost_nothing
-from services.recovery.core.model.finding import BlockedFinding
+from services.recovery.core.cluster.healing import healable_promotions, lost_nothing
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.safety.loss import with_actual_loss
 from services.recovery.health.readiness import RECOVERY_BLOCKED
-from services.recovery.health.verdict import PENDING_FOR
+from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
+from services.recovery.health.verdict import PENDING_FOR, cause_of
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance
@@ -34,21 +36,21 @@ from services.shared.topology.role import Role
 
 _NEWS_FOR: Final = timedelta(days=1)
 """How long a promotion is part of the story."""
-_LONGEST_HEADLINE: Final = 160
 _MOST_PROBLEMS: Final = 4
 _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = ("several-primaries", "unpublished-writer")
-_REDUCED: Final = "Protection is reduced"
-_MEANINGS: Final = {
-    Condition.TYPE_CONSISTENT: "Data is at risk",
-    Condition.TYPE_WRITABLE: _REDUCED,
-    Condition.TYPE_MONITORED: _REDUCED,
-    Condition.TYPE_REPLICATING: _REDUCED,
-    Condition.TYPE_DURABLE: _REDUCED,
-    Condition.TYPE_FAILOVER_READY: "A failover is at risk",
-}
-"""What a false condition means for applications, in the order of the story."""
-_WAIT: Final = "wait a few seconds: this has just begun, and may end by itself"
+_PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
+_HOLD: Final = "anti-flapping"
+_ORDER: Final = (
+    Condition.TYPE_CONSISTENT,
+    Condition.TYPE_WRITABLE,
+    Condition.TYPE_MONITORED,
+    Condition.TYPE_REPLICATING,
+    Condition.TYPE_DURABLE,
+    Condition.TYPE_FAILOVER_READY,
+)
+"""Of equally severe problems, the one that matters more to applications is told first."""
+_WAIT: Final = "wait a few seconds, because this has just begun and may end by itself"
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,192 +112,164 @@ class ClusterFacts:
         return self.name(server.key) + (f" (site {server.data_center})" if server.data_center else "")
 
 
-class _Statement(NamedTuple):
-    """One part of the story.
+_Source = Condition | BlockedFinding | Recovery
+
+
+class _Problem(NamedTuple):
+    """One part of the slot "why".
 
     Attributes:
-        meaning: What it means for applications, as the start of a sentence; empty: the text says so.
-        actions: What an operator can do, the recommended action first.
-        is_optional: It ends without an operator, or an operator has accepted it.
+        source: Where its advice comes from; None: it has none.
+        is_optional: It ends without an operator.
     """
 
-    meaning: str
-    text: str
-    actions: Sequence[str] = ()
+    sentences: Sequence[str]
+    source: _Source | None = None
     is_optional: bool = False
+
+
+class _Present(NamedTuple):
+    """The slots "now" and "why".
+
+    Attributes:
+        by_urgency: The problems in the order in which their advice is recommended.
+    """
+
+    writes: pb.Story.Writes.ValueType
+    now: str
+    why: Sequence[_Problem]
+    by_urgency: Sequence[_Problem]
 
 
 def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
     """Return the story of a cluster, given its six conditions and its rehearsal."""
     causes = [cause for condition in health.conditions for cause in (condition, *condition.further_causes)]
     causes = [cause for cause in causes if cause.status != Condition.STATUS_TRUE]
-    promotion = list(_promotion(facts))
-    outage = _outage(health, causes, facts)
-    waits = [_Statement("primacy waits", wait.reason, actions_of(wait.unblocks)) for wait in facts.blocked]
-    if outage is None:
-        where = f" on {facts.name(facts.cluster.record.endpoint)}" if facts.cluster.record and not promotion else ""
-        problems = _problems(causes, facts)
-        damage = [problem for problem in problems if problem.meaning == _MEANINGS[Condition.TYPE_CONSISTENT]]
-        others = [problem for problem in problems if problem not in damage]
-        statements = [*damage, *promotion, *_running(facts), *waits, *others, *_outlook(health, facts)]
-        if (record := facts.cluster.record) is not None and record.closure is not None:
-            opening = _Statement("", f"`primacy read-only {record.endpoint} off` opens them")
-            first = f"{record.closure} since {moment(record.closure.begin_time)}."
-            return _story(first, [opening, *statements], [*waits, *problems])
-        return _story(f"writes work{where}.", statements, [*waits, *problems])
-    if _is_resuming(health, facts):
-        return _story("writes are resuming.", promotion, [*waits, _Statement("", "", [_WAIT])])
-    running = list(_running(facts))
-    if (
-        running
-        and facts.running
-        and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary)
-    ):
-        return _story(f"{outage.meaning}: {outage.text}.", running, [_Statement("", "", ["wait until it has ended"])])
-    # Only the leader plans a recovery, so another node has only its rehearsal to explain why none starts.
-    obstacles = waits or _problems([cause for cause in causes if _prevents_failover(cause)], facts)[:1]
-    return _story(f"{outage.meaning}: {outage.text}.", [*obstacles, *running, *promotion], [*waits, outage])
-
-
-def _story(first: str, statements: Sequence[_Statement], by_urgency: Sequence[_Statement]) -> pb.Story:
-    sentences, meanings = [], set()
-    for statement in statements:
-        start = "Also" if statement.meaning in meanings else statement.meaning
-        sentences.append(f"{start}: {statement.text}." if statement.meaning else f"{statement.text}.")
-        meanings.add(statement.meaning)
-    story = pb.Story(headline=first, details=sentences)
-    if sentences and (len(first) + len(sentences[0]) < _LONGEST_HEADLINE or not statements[0].meaning):
-        story.headline += f" {story.details.pop(0)}"
-    elif sentences and statements[0].meaning in _MEANINGS.values():
-        story.headline += f" {statements[0].meaning}."
-
-    required = [statement.actions for statement in by_urgency if statement.actions and not statement.is_optional]
-    if required:
-        story.action, *alternatives = min(required, key=lambda actions: actions[0] == _WAIT)
-    else:
-        alternatives = [action for statement in by_urgency for action in statement.actions]
-    story.alternatives.extend(alternatives)
+    present = _with_closure(_without_writes(health, causes, facts) or _with_writes(health, causes, facts), facts)
+    why = dict.fromkeys(sentence for problem in present.why for sentence in problem.sentences)
+    story = pb.Story(writes=present.writes, now=present.now, why=why)
+    _add_to_do(story, health, present.by_urgency, facts)
+    _add_earlier(story, facts)
+    if story.writes == pb.Story.WRITES_WORK and facts.policy.rebuild_automatically:
+        down = (cause.instance for cause in causes if not cause.accepted and _is_about_down(cause, facts))
+        story.rejoining.extend(sorted({server for server in down if _will_rejoin(server, facts)}))
     return story
 
 
-def _actions(cause: Condition) -> list[str]:
-    return [_WAIT] if cause.pending else actions_of(cause.remedy)
+# Now.
 
 
-def _outage(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Statement | None:
-    """Return why applications cannot write, or may be unable to; None if they can."""
+def _with_closure(present: _Present, facts: ClusterFacts) -> _Present:
+    """Return the present of a cluster whose writes an operator may have closed. Only a second writer matters more."""
+    record = facts.cluster.record
+    if record is None or record.closure is None or present.writes == pb.Story.WRITES_UNSAFE:
+        return present
+    now = Sentence.WRITES_CLOSED(closure=record.closure, time=moment(record.closure.begin_time))
+    opening = _Problem([Sentence.HOW_TO_OPEN(primary=record.endpoint)])
+    why = [*present.why, opening] if present.by_urgency else [opening, *present.why]
+    return _Present(pb.Story.WRITES_CLOSED, now, why, present.by_urgency)
+
+
+def _with_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present:
+    alarms = [cause for cause in causes if not cause.accepted and cause.reason != RECOVERY_BLOCKED]
+    false = sorted((cause for cause in alarms if _is_certain(cause, facts)), key=lambda cause: _urgency(cause, facts))
+    problems, waits = _problems(false, facts), list(_waits(facts))
+    if all(cause.reason == _HOLD for cause in false):  # Missing evidence counts only if nothing explains it.
+        problems += [_evidence(cause) for cause in alarms if cause not in false][:1]
+    if false and false[0].type == Condition.TYPE_CONSISTENT:
+        sentence = Sentence.DATA_AT_RISK
+    elif false or waits:
+        sentence = Sentence.PROTECTION_REDUCED
+    else:
+        sentence = Sentence.EVIDENCE_MISSING if alarms else Sentence.WRITES_WORK
+    on_primary = f" on {facts.name(facts.cluster.record.endpoint)}" if facts.cluster.record else ""
+    accepted = {cause.accepted: _accepted(cause, facts) for cause in causes if cause.accepted}
+    running = list(_running(facts))
+    why = [*problems[:1], *running, *waits, *problems[1:], *_lowered_durability(facts), *accepted.values()]
+    why += _outlook(health, facts)
+    return _Present(pb.Story.WRITES_WORK, sentence(on_primary=on_primary), why, [*waits, *problems])
+
+
+def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present | None:
+    """Return the present if applications cannot write, or may be unable to; None if they can."""
+    if (outage := _outage(health, causes, facts)) is None:
+        return None
+    writes, now, cause = outage
+    waits, running = list(_waits(facts)), list(_running(facts))
+    if _is_resuming(health, facts):
+        return _Present(pb.Story.WRITES_RESUMING, Sentence.WRITES_RESUME(), (), [*waits, _Problem((), facts.promotion)])
+
+    leading = _evidence(cause)
+    if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
+        leading = _Problem([Sentence.PRIMARY_DOWN(server=facts.name_and_site(primary))], cause)
+    down = [other for other in causes if other.instance != health.primary and _is_about_down(other, facts)]
+    why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
+    if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
+        return _Present(writes, now, [*why, *running], running)
+    # Only the leader plans a recovery, so another node has only its rehearsal to explain why none starts.
+    needs_failover = facts.down(health.primary) is not None
+    obstacles = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
+    return _Present(writes, now, [*why, *(waits or obstacles[:1]), *running], [*waits, leading])
+
+
+def _outage(
+    health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts
+) -> tuple[pb.Story.Writes.ValueType, str, Condition] | None:
+    """Return the state of writes with its sentence and its cause; None if they work."""
     for cause in causes:
         if cause.type != Condition.TYPE_WRITABLE or cause.status != Condition.STATUS_FALSE:
             continue
         if cause.reason in _SECOND_WRITER:
-            return _Statement("writes are not safe", cause.evidence, _actions(cause))
+            return pb.Story.WRITES_UNSAFE, Sentence.WRITES_UNSAFE(), cause
         if cause.severity == SEVERITY_CRITICAL:
-            primary = facts.down(health.primary)
-            text = f"the primary {facts.name_and_site(primary)} is down" if primary else cause.evidence
-            return _Statement("writes fail", text, _actions(cause))
+            span = span_text(facts.now - _outage_start(health, facts))
+            return pb.Story.WRITES_FAIL, Sentence.WRITES_FAIL(span=span), cause
     for cause in causes:
         if cause.type == Condition.TYPE_WRITABLE and cause.status != Condition.STATUS_FALSE:
             silent = (other for other in causes if other.reason.startswith("unreachable-"))
             clearest = next((other for other in silent if other.instance == health.primary), cause)
-            meaning = "writes may fail" if clearest.instance else "whether writes work is not known"
-            return _Statement(meaning, clearest.evidence, _actions(clearest))
+            sentence = Sentence.WRITES_MAY_FAIL if clearest.instance else Sentence.WRITES_UNKNOWN
+            return pb.Story.WRITES_UNKNOWN, sentence(), clearest
         if cause.type == Condition.TYPE_FAILOVER_READY and cause.severity == SEVERITY_CRITICAL:
-            return _Statement("applications do not reach the primary", cause.evidence, _actions(cause))
+            return pb.Story.WRITES_MISROUTED, Sentence.WRITES_MISROUTED(), cause
     return None
+
+
+def _outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
+    """Return since when writes fail: from the last sign of life of the primary, or of the one that it has replaced."""
+    times: list[datetime | None] = [_condition(health, Condition.TYPE_WRITABLE).transition_time.ToDatetime(UTC)]
+    for primary in (server for server in facts.cluster.servers if str(server.key) == health.primary):
+        times.append(primary.reading.last_seen_time if primary.reading.has_failed else None)
+        times.append(primary.commit_wait.begin_time if primary.commit_wait else None)
+    start, promotion = min(filter(None, times)), facts.promotion
+    if promotion and promotion.outage_open and promotion.end_time and start < promotion.end_time + PENDING_FOR:
+        return min(start, promotion.failure_time or start)
+    return start
 
 
 def _is_resuming(health: pb.ClusterHealth, facts: ClusterFacts) -> bool:
     """Return whether a promotion has just ended, and `Writable` still reports the failure of the old primary."""
-    promotion = facts.promotion
+    promotion, writable = facts.promotion, _condition(health, Condition.TYPE_WRITABLE)
     if promotion is None or promotion.end_time is None or facts.now - promotion.end_time > PENDING_FOR:
         return False
-    writable = next(condition for condition in health.conditions if condition.type == Condition.TYPE_WRITABLE)
     return writable.instance == str(promotion.failed) and writable.reason not in _SECOND_WRITER
 
 
-def _prevents_failover(cause: Condition) -> bool:
-    return cause.reason in ("failover-refused", "no-quorum")
+def _condition(health: pb.ClusterHealth, condition_type: Condition.Type.ValueType) -> Condition:
+    return next(condition for condition in health.conditions if condition.type == condition_type)
 
 
-def _promotion(facts: ClusterFacts) -> Iterator[_Statement]:
-    promotion = facts.promotion
-    if promotion is None or promotion.end_time is None or promotion.successor is None:
-        return
-    if (age := facts.now - promotion.end_time) > _NEWS_FOR:
-        return
-    verb = "Switched over" if promotion.kind is RecoveryKind.SWITCHOVER else "Failed over"
-    when = "just now" if age < timedelta(minutes=1) else f"{_span(age)} ago"
-    servers = f"{facts.name(promotion.failed)} -> {facts.name(promotion.successor)}"
-    outage = f"{_span(promotion.outage)}, " if promotion.outage is not None else ""
-    yield _Statement("", f"{verb} {when}, {servers}: {outage}{_loss_text(promotion, facts)}")
+# Why.
 
 
-def _loss_of(promotion: Recovery, history: Sequence[Recovery]) -> Loss:
-    return with_actual_loss(promotion, history).loss or Loss(LossState.UNKNOWN)
+def _is_certain(cause: Condition, facts: ClusterFacts) -> bool:
+    """Return whether a cause is a known problem, and not only a lack of evidence."""
+    return cause.status == Condition.STATUS_FALSE or _is_about_down(cause, facts) or bool(_rejoin_error(cause, facts))
 
 
-def _loss_text(promotion: Recovery, facts: ClusterFacts) -> str:
-    loss = _loss_of(promotion, facts.history)
-    if not loss.gtid_set and any(
-        server.errant_gtid_set for server in facts.cluster.servers if server.key == promotion.failed
-    ):
-        return f"but {facts.name(promotion.failed)} has writes that the primary lacks"
-    if loss.state is LossState.PROVEN_NONE:
-        return "nothing lost"
-    if lost_nothing(promotion, facts.history):
-        return "no loss found"
-    if loss.state is LossState.BOUNDED and (count := loss.transaction_count):
-        return f"up to {count} {'transaction' if count == 1 else 'transactions'} lost"
-    return "transactions were lost" if loss.gtid_set else "the last writes may be lost"
-
-
-def _span(span: timedelta) -> str:
-    seconds = span.total_seconds()
-    if seconds < 60:
-        return f"{max(seconds, 0.1):.1f} s" if seconds < 10 else f"{seconds:.0f} s"
-    return f"{seconds // 60:.0f} min" if seconds < 7200 else f"{seconds // 3600:.0f} h"
-
-
-def _running(facts: ClusterFacts) -> Iterator[_Statement]:
-    if (running := facts.running) is None:
-        return
-    kind = running.kind
-    name = kind.value if kind.attaches or kind is RecoveryKind.SWITCHOVER else "recovery"
-    name = "failover" if kind.begins_with_freeze else "change" if running.change else name
-    yield _Statement("", f"A {name} of {facts.name(running.failed)} is running")
-
-
-def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Statement]:
-    """Return the causes as statements, the most urgent first. Missing evidence counts only if nothing explains it."""
-
-    def urgency(cause: Condition) -> tuple[bool, int, bool]:
-        rank = list(_MEANINGS).index(Condition.TYPE_MONITORED if _is_about_down(cause, facts) else cause.type)
-        return cause.severity != SEVERITY_CRITICAL, rank, not facts.is_replaced(cause.instance)
-
-    alarms = [cause for cause in causes if not cause.accepted and cause.reason != RECOVERY_BLOCKED]
-    false = [
-        cause
-        for cause in alarms
-        if cause.status == Condition.STATUS_FALSE or _is_about_down(cause, facts) or _rejoin_error(cause, facts)
-    ]
-    false.sort(key=urgency)
-    distinct = {problem.text: problem for problem in (_problem(cause, facts) for cause in false)}
-    statements = list(distinct.values())[:_MOST_PROBLEMS]
-    if (further := len(distinct) - _MOST_PROBLEMS) > 0:
-        statements.append(_Statement("", f"`primacy findings` and `primacy status --full` list {further} more"))
-    if alarms and not any(cause.reason != "anti-flapping" for cause in false):
-        unknown = [cause for cause in alarms if cause not in false][:1]
-        statements += [_Statement("Not known", cause.evidence, _actions(cause)) for cause in unknown]
-    accepted = {cause.accepted: cause for cause in causes if cause.accepted}
-    return [*statements, *(_accepted(cause, facts) for cause in accepted.values())]
-
-
-def _accepted(cause: Condition, facts: ClusterFacts) -> _Statement:
-    if cause.type != Condition.TYPE_FAILOVER_READY:
-        return _Statement("Accepted", cause.accepted)
-    if facts.policy.mode is Mode.ACT and facts.cluster.drained:
-        return _Statement(_MEANINGS[cause.type], f"{cause.evidence} (accepted: {cause.accepted})")
-    return _Statement("No automatic failover", cause.accepted)
+def _urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, int, bool]:
+    rank = _ORDER.index(Condition.TYPE_MONITORED if _is_about_down(cause, facts) else cause.type)
+    return cause.severity != SEVERITY_CRITICAL, rank, not facts.is_replaced(cause.instance)
 
 
 def _is_about_down(cause: Condition, facts: ClusterFacts) -> bool:
@@ -309,38 +283,192 @@ def _rejoin_error(cause: Condition, facts: ClusterFacts) -> str:
     return facts.rejoin_error(cause.instance) if cause.type == Condition.TYPE_REPLICATING else ""
 
 
-def _problem(cause: Condition, facts: ClusterFacts) -> _Statement:
-    meaning, running = _MEANINGS[cause.type], facts.running
-    if cause.reason == "anti-flapping":
-        return _Statement("", cause.evidence[:1].upper() + cause.evidence[1:], actions_of(cause.remedy)[:1], True)
+def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
+    """Return the first few causes as problems, in their order. One sentence names all servers that are down."""
+    down = [cause for cause in causes if _is_about_down(cause, facts)]
+    distinct: dict[str, _Problem] = {}
+    for cause in causes:
+        problem = _of_down(cause, down, facts) if cause in down else _problem(cause, facts)
+        distinct.setdefault(" ".join(problem.sentences), problem)
+    problems = list(distinct.values())[:_MOST_PROBLEMS]
+    if (further := len(distinct) - _MOST_PROBLEMS) > 0:
+        problems.append(_Problem([Sentence.FURTHER_PROBLEMS(count=further)]))
+    return problems
+
+
+def _evidence(cause: Condition) -> _Problem:
+    return _Problem([Sentence.EVIDENCE(evidence=cause.evidence)], cause)
+
+
+def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
+    running = facts.running
+    if cause.reason == _HOLD:
+        return _of_hold(cause, facts)
     if running is not None and running.kind.attaches and cause.instance == str(running.failed):
-        return _Statement(meaning, cause.evidence)
+        return _evidence(cause)._replace(source=None)
     if error := _rejoin_error(cause, facts):
-        action = f"remove that cause; then `primacy rejoin {cause.instance}`"
-        return _Statement(meaning, f"the rejoin of {cause.instance} has failed: {error}", [action])
-    if not _is_about_down(cause, facts) or (server := facts.down(cause.instance)) is None:
-        return _Statement(meaning, cause.evidence, _actions(cause))
-
-    text = f"{facts.name_and_site(server)} is down"
-    promotion, policy = facts.promotion, facts.policy
-    if promotion is None or not facts.is_replaced(cause.instance):
-        return _Statement(meaning, text, _actions(cause))
-    if _loss_of(promotion, facts.history).state is not LossState.PROVEN_NONE:
-        remedy = cause.remedy if cause.reason == "server-down" else f"start mysqld at {server.key} with its data"
-        return _Statement(meaning, f"{text}. Keep its data: it may have the last writes", actions_of(remedy))
-    is_paused = facts.cluster.is_paused(facts.now)
-    if not policy.rejoin_automatically or policy.mode is not Mode.ACT or is_paused:
-        return _Statement(meaning, text, [f"start mysqld at {server.key}; then `primacy rejoin {server.key}`"])
-    # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.
-    unless = "" if policy.rebuild_automatically else ", unless it needs a rebuild"
-    forget = f"if it is permanently gone: `primacy forget {server.key}`"
-    return _Statement(meaning, f"{text}. It will rejoin by itself{unless}", [forget], is_optional=True)
+        return _Problem([Sentence.REJOIN_FAILED(server=cause.instance, error=error)], cause)
+    return _evidence(cause)
 
 
-def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Statement]:
-    ready = next(condition for condition in health.conditions if condition.type == Condition.TYPE_FAILOVER_READY)
-    if ready.status == Condition.STATUS_TRUE and health.rehearsal.successor:
+def _down_sentence(down: Sequence[Condition], facts: ClusterFacts) -> str:
+    servers = filter(None, (facts.down(cause.instance) for cause in down))
+    names = list(dict.fromkeys(map(facts.name_and_site, servers)))
+    return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=names_text(names))
+
+
+def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts) -> _Problem:
+    sentence, name = _down_sentence(down, facts), facts.name(InstanceKey.parse(cause.instance))
+    if _will_rejoin(cause.instance, facts):
+        # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.
+        promise = Sentence.WILL_REJOIN if facts.policy.rebuild_automatically else Sentence.MAY_REJOIN
+        return _Problem([sentence, promise(server=name)], cause, is_optional=cause.severity != SEVERITY_CRITICAL)
+    if _may_have_last_writes(cause.instance, facts):
+        return _Problem([sentence, Sentence.KEEP_DATA(server=name)], cause)
+    return _Problem([sentence], cause)
+
+
+def _may_have_last_writes(endpoint: str, facts: ClusterFacts) -> bool:
+    if (promotion := facts.promotion) is None or not facts.is_replaced(endpoint):
+        return False
+    return _loss_of(promotion, facts).state is not LossState.PROVEN_NONE
+
+
+def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
+    """Return whether a server that is down becomes a replica without an operator, once it runs again."""
+    policy = facts.policy
+    is_allowed = policy.rejoin_automatically and policy.mode is Mode.ACT and not facts.cluster.is_paused(facts.now)
+    return is_allowed and facts.is_replaced(endpoint) and not _may_have_last_writes(endpoint, facts)
+
+
+def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
+    """Return the hold after a failover. It needs an operator only if it does not end early by itself."""
+    ended = [(facts.now - recovery.end_time, recovery) for recovery in facts.history if recovery.end_time]
+    healable = healable_promotions(ended, facts.history, facts.policy.block_period)
+    if not healable:
+        return _evidence(cause)
+    if all(member.role is Role.REPLICA for member in facts.cluster.others):
+        return _Problem([Sentence.HOLD_UNTIL_HEALTHY()], cause, is_optional=True)
+    remaining = facts.policy.block_period - min(age for age, recovery in ended if recovery in healable)
+    span = span_text(timedelta(minutes=math.ceil(remaining / timedelta(minutes=1))))
+    return _Problem([Sentence.HOLD_UNTIL_WHOLE(span=span)], cause, is_optional=True)
+
+
+def _waits(facts: ClusterFacts) -> Iterator[_Problem]:
+    """Yield the recoveries that wait. A former primary that is down needs none, whatever its replicas suggest."""
+    for wait in facts.blocked:
+        if wait.blocker is BlockerKind.ANTI_FLAPPING:
+            yield _Problem([Sentence.EVIDENCE(evidence=wait.reason)], wait)
+        elif not (facts.is_replaced(str(wait.instance)) and facts.down(str(wait.instance))):
+            yield _Problem([Sentence.WAITING(reason=wait.reason)], wait)
+
+
+def _running(facts: ClusterFacts) -> Iterator[_Problem]:
+    if (running := facts.running) is None:
+        return
+    kind = running.kind
+    name = kind.value if kind.attaches or kind is RecoveryKind.SWITCHOVER else "recovery"
+    name = "failover" if kind.begins_with_freeze else "change" if running.change else name
+    yield _Problem([Sentence.RUNNING(procedure=name, server=facts.name(running.failed))], running)
+
+
+def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
+    if cause.type != Condition.TYPE_FAILOVER_READY:
+        return _Problem([Sentence.ACCEPTED(server=cause.instance, how=cause.accepted)])
+    if facts.policy.mode is Mode.ACT and facts.cluster.drained:
+        return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
+    return _Problem([Sentence.NO_FAILOVER(how=cause.accepted)])
+
+
+def _lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
+    """Yield a reminder until the durability is strict again, or an operator has stored its policy once more."""
+    stored = facts.policy.sources.get("durability")
+    if stored is None or facts.policy.is_strict:
+        return
+    write_time = stored.written.write_time.ToDatetime(UTC)
+    lowered = (recovery for recovery in facts.history if recovery.durability_lowered)
+    if any(recovery.end_time and write_time < recovery.end_time for recovery in lowered):
+        yield _Problem([Sentence.DURABILITY_LOWERED()])
+
+
+def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem]:
+    if _condition(health, Condition.TYPE_FAILOVER_READY).status == Condition.STATUS_TRUE and health.rehearsal.successor:
         is_lossless = health.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
-        candidate = facts.name(InstanceKey.parse(health.rehearsal.successor))
-        loss = "lose nothing" if is_lossless else "may lose the last writes"
-        yield _Statement("", f"A failover now would promote {candidate}, and {loss}")
+        sentence = Sentence.LOSSLESS_FAILOVER if is_lossless else Sentence.LOSSY_FAILOVER
+        yield _Problem([sentence(server=facts.name(InstanceKey.parse(health.rehearsal.successor)))])
+
+
+# To do.
+
+
+def _add_to_do(story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_Problem], facts: ClusterFacts) -> None:
+    """Add the advice of the most urgent problem that needs an operator. A critical cluster always gets some."""
+    required = [_actions(problem, facts) for problem in by_urgency if not problem.is_optional]
+    if health.verdict == pb.VERDICT_CRITICAL:
+        required.append(_actions(_Problem((), facts.running or cause_of(health.conditions)), facts))
+    if actions := min(filter(None, required), key=lambda actions: actions[0] == _WAIT, default=None):
+        story.action, *alternatives = actions
+    else:
+        alternatives = [action for problem in by_urgency for action in _actions(problem, facts)]
+    story.alternatives.extend(alternatives)
+
+
+def _actions(problem: _Problem, facts: ClusterFacts) -> list[str]:
+    """Return what an operator can do about a problem, the recommended action first."""
+    cause = problem.source
+    if cause is None:
+        return []
+    if isinstance(cause, Recovery):
+        return [_WAIT if cause.end_time else "wait until it has ended"]
+    if isinstance(cause, BlockedFinding):
+        return actions_of(cause.unblocks)
+    server = cause.instance
+    if _rejoin_error(cause, facts):
+        return [f"remove that cause; then `primacy rejoin {server}`"]
+    if _is_about_down(cause, facts) and facts.is_replaced(server):
+        if problem.is_optional:
+            return [f"if it is permanently gone: `primacy forget {server}`"]
+        if not _may_have_last_writes(server, facts) and not _will_rejoin(server, facts):
+            return [f"start mysqld at {server}; then `primacy rejoin {server}`"]
+        return (
+            actions_of(cause.remedy) if cause.reason == "server-down" else [f"start mysqld at {server} with its data"]
+        )
+    return [_WAIT] if cause.pending and cause.reason != _HOLD else actions_of(cause.remedy)
+
+
+# Earlier.
+
+
+def _add_earlier(story: pb.Story, facts: ClusterFacts) -> None:
+    promotion = facts.promotion
+    if promotion is None or promotion.end_time is None or promotion.successor is None:
+        return
+    if (age := facts.now - promotion.end_time) > _NEWS_FOR:
+        return
+    phrase, former = _loss_phrase(promotion, facts), facts.name(promotion.failed)
+    story.nothing_lost = phrase is LossPhrase.NOTHING
+    story.earlier = (Sentence.PROMOTED if promotion.outage is None else Sentence.PROMOTED_WITH_OUTAGE)(
+        verb="switched over" if promotion.kind is RecoveryKind.SWITCHOVER else "failed over",
+        when=age_text(age),
+        former=former,
+        successor=facts.name(promotion.successor),
+        span=span_text(promotion.outage or timedelta(), with_tenths=True),
+        loss=phrase.value.format(former=former, count=_loss_of(promotion, facts).transaction_count),
+    )
+
+
+def _loss_of(promotion: Recovery, facts: ClusterFacts) -> Loss:
+    return with_actual_loss(promotion, facts.history).loss or Loss(LossState.UNKNOWN)
+
+
+def _loss_phrase(promotion: Recovery, facts: ClusterFacts) -> LossPhrase:
+    loss, servers = _loss_of(promotion, facts), facts.cluster.servers
+    if not loss.gtid_set and any(server.errant_gtid_set for server in servers if server.key == promotion.failed):
+        return LossPhrase.LATER_WRITES
+    if loss.state is LossState.PROVEN_NONE:
+        return LossPhrase.NOTHING
+    if lost_nothing(promotion, facts.history):
+        return LossPhrase.NONE_FOUND
+    if loss.state is LossState.BOUNDED and loss.transaction_count:
+        return LossPhrase.ONE if loss.transaction_count == 1 else LossPhrase.BOUNDED
+    return LossPhrase.SOME if loss.gtid_set else LossPhrase.POSSIBLE

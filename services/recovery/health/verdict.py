@@ -72,9 +72,9 @@ def verdict_of(condition: Condition) -> pb.Verdict.ValueType:
         return pb.VERDICT_HEALTHY
     if condition.pending:
         return pb.VERDICT_PENDING
-    if condition.status != Condition.STATUS_FALSE:
-        return pb.VERDICT_UNKNOWN
-    return pb.VERDICT_CRITICAL if condition.severity == SEVERITY_CRITICAL else pb.VERDICT_WARNING
+    if condition.severity == SEVERITY_CRITICAL:
+        return pb.VERDICT_CRITICAL
+    return pb.VERDICT_WARNING if condition.status == Condition.STATUS_FALSE else pb.VERDICT_UNKNOWN
 
 
 def cause_of(conditions: Iterable[Condition]) -> Condition:
@@ -158,6 +158,11 @@ def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) 
     return pb.ClusterHealth(cluster_id=cluster_id, name=name, conditions=conditions, verdict=verdict, cause=cause_type)
 
 
+def headline_of(cluster: pb.ClusterHealth) -> str:
+    """Return a cluster in one line: its name, the present, and the first reason."""
+    return " ".join((f"{cluster.name}:", cluster.story.now, *cluster.story.why[:1]))
+
+
 def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:
     """Return the worst verdict with its cause.
 
@@ -169,7 +174,7 @@ def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.Cluste
     unhealthy = [cluster for cluster in clusters if cluster.verdict != pb.VERDICT_HEALTHY]
     worst = min(unhealthy, key=lambda cluster: (-cluster.verdict, cluster.name), default=None)
     if worst is not None and (worst.verdict > verdict or cause.reason == NODE_DOWN):
-        verdict, summary = max(verdict, worst.verdict), f"{worst.name}: {worst.story.headline}"
+        verdict, summary = max(verdict, worst.verdict), headline_of(worst)
     elif verdict == pb.VERDICT_HEALTHY:
         summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
     return pb.FleetHealth(verdict=verdict, summary=summary, conditions=conditions)

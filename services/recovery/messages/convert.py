@@ -428,8 +428,8 @@ def promotion_to_proto(primary: ClusterRecord, record: JournalRecord | None) -> 
     promotion = health_pb2.Promotion(recovery_id=primary.recovery_id, publish_time=time_to_proto(primary.publish_time))
     if record is not None:
         promotion.kind = pb.RecoveryKind.Value(f"RECOVERY_KIND_{record.recovery.kind.name}")
-        if (stall := record.recovery.outage) is not None:
-            promotion.stall.FromTimedelta(stall)
+        if (outage := record.recovery.outage) is not None:
+            promotion.outage.FromTimedelta(outage)
     return promotion
 
 

@@ -203,8 +203,8 @@ async def straggler_is_sent_away(node_state: LabWorld, fleet: Fleet) -> None:
         cursor.execute("LOCK TABLES app.writes WRITE")
     finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.SUCCEEDED, finished
-    assert finished.stall is not None
-    assert finished.stall > timedelta(seconds=1), "it was waited for as long as that"
+    assert finished.outage is not None
+    assert finished.outage > timedelta(seconds=1), "it was waited for as long as that"
     assert await is_writable(fleet["r1"])
     with pytest.raises(pymysql.err.MySQLError), straggler.cursor() as cursor:
         cursor.execute("UNLOCK TABLES")

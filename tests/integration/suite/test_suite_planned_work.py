@@ -37,7 +37,7 @@ async def test_roll_continues_after_a_failed_command_and_a_member_is_retired(lab
         output = await operator.run(f"roll shop --resume -- mkdir {tmp_path}/{{{{port}}}}")
         assert f"{second.endpoint} has not restarted" in output
         assert all((tmp_path / str(server.port)).is_dir() for server in fleet)
-        assert "a switchover; no writes for" in await operator.run("status shop", code=None)
+        assert "a switchover; no writes for" in await operator.run("status shop --full", code=None)
         assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [2]
 
         await operator.run("retire {p}")
@@ -157,7 +157,7 @@ async def test_writes_on_an_old_mariadb_primary_correct_the_story_of_its_switcho
 
         await eventually(lambda: story_has("nothing lost"), within=30)
         await fleet["p"].execute("SET SESSION tx_read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
-        await eventually(lambda: story_has("Data is at risk"), within=30)
+        await eventually(lambda: story_has("data is at risk"), within=30)
         assert not await story_has("nothing lost")
 
 

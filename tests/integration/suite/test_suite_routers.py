@@ -51,7 +51,7 @@ async def _await_story(suite: Suite, start: str, *, is_critical: bool) -> None:
     async def has_story() -> bool:
         for node in suite.nodes:
             (cluster,) = (await node.health()).clusters
-            assert cluster.story.headline.startswith(start), cluster.story
+            assert " ".join((cluster.story.now, *cluster.story.why)).startswith(start), cluster.story
             assert (cluster.verdict == health_pb2.VERDICT_CRITICAL) is is_critical, cluster.story
         return True
 
@@ -82,7 +82,7 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
             assert not await is_read_only(fleet["p"])
 
             assert "a router does not follow" in await _output(operator, "switchover shop --force", code=5)
-            await _await_story(suite, "applications do not reach the primary: the credential", is_critical=True)
+            await _await_story(suite, "applications do not reach the primary. The credential", is_critical=True)
 
             await _new_token(operator, "haproxy2", token_file)
             await _await_route(proxy, cluster, fleet["r1"])
@@ -119,7 +119,7 @@ async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(
             assert proxy.servers_up(f"{cluster}_primary") == [fleet["r2"].endpoint]
 
             assert "applications may not reach" in await _output(operator, "drain {r2} --to {r1} --force", code=1)
-            await _await_story(suite, "applications do not reach the primary: the router", is_critical=True)
+            await _await_story(suite, "applications do not reach the primary. The router", is_critical=True)
             await fleet["r1"].network.heal()
             await _await_story(suite, "writes work", is_critical=False)
             await operator.run("drain {r2}")
@@ -137,7 +137,7 @@ async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdo
 
             await restart_with_agent(Installation(lab, fleet, suite, cluster, port, tmp_path))
             assert "switchover" in await operator.run("recoveries")
-            await _await_story(suite, "applications do not reach the primary: the router", is_critical=True)
+            await _await_story(suite, "applications do not reach the primary. The router", is_critical=True)
 
             proxy.process.signal(signal.SIGCONT)
             await _await_route(proxy, cluster, fleet["r1"])
@@ -166,11 +166,11 @@ async def test_hook_proxysql_or_store_that_would_fail_prevents_a_switchover(lab:
                 proxysql.broken = True
                 assert f"{_REFUSED}: primacy cannot update proxysql" in await _output(operator, "switchover shop", 1)
                 await operator.run("switchover shop --force", code=5)
-                await _await_story(suite, "applications do not reach the primary: primacy cannot", is_critical=True)
+                await _await_story(suite, "applications do not reach the primary. primacy cannot", is_critical=True)
                 proxysql.broken = False
                 await _await_story(suite, "writes work", is_critical=False)
 
                 etcd.kill()
                 assert f"{_REFUSED}: primacy cannot update etcd" in await _output(operator, "switchover shop", code=1)
                 await operator.run("switchover shop --force", code=5)
-                await _await_story(suite, "applications do not reach the primary: primacy cannot", is_critical=True)
+                await _await_story(suite, "applications do not reach the primary. primacy cannot", is_critical=True)

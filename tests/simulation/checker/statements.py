@@ -39,7 +39,6 @@ _CAUGHT_UP_S: Final = 3.5
 _AN_HOUR_S: Final = 3600.0
 _ASSUMED: Final = (Limit.NORMAL_SHUTDOWN, Limit.WRITABLE_AFTER_A_RESTART, Limit.PRIVILEGED_ACCOUNTS)
 """The documented assumptions of the proofs."""
-_REJOINS: Final = re.compile(r"(\S+) \(site \w+\) is down\. It will rejoin by itself\.")
 _OF_SERVERS: Final = (Condition.TYPE_MONITORED, Condition.TYPE_WRITABLE, Condition.TYPE_REPLICATING)
 
 
@@ -269,19 +268,20 @@ class Statements:
         for node, health in verdicts.items():
             if truth.watch.update(("healthy", cluster, node), defect and is_healthy[node]) > _EVIDENCE_S:
                 truth.tally.violate(Violation.FALSE_HEALTHY, f"{node} calls {cluster.name} healthy, but {defect}")
-            is_stated = health.story.headline.startswith("writes work") and not truth.orders.may_be_hands_off
+            is_stated = health.story.writes == health_pb2.Story.WRITES_WORK and not truth.orders.may_be_hands_off
             if truth.watch.update(("writes work", cluster, node), is_stated and is_failing) > _COMMIT_S:
                 truth.tally.violate(Violation.FALSE_HEALTHY, f"{node} states that writes work, but none completes")
             self._judge_story(cluster, node, health)
 
     def _judge_story(self, cluster: Cluster, node: Node, health: health_pb2.ClusterHealth) -> None:
         truth, promotion = self._truth, self._promotions.get(cluster)
-        story = " ".join((health.story.headline, *health.story.details))
         is_current = promotion is not None and health.last_promotion.recovery_id == promotion.recovery_id
-        if promotion and is_current and "nothing lost" in story and (lost := self._claimed(cluster, promotion)):
+        if promotion and is_current and health.story.nothing_lost and (lost := self._claimed(cluster, promotion)):
             truth.tally.violate(Violation.FALSE_NO_LOSS, f'{node} states "nothing lost", but {len(lost)} writes are')
-        for host in _REJOINS.findall(story) if is_current else ():
-            self._promised |= {member: cluster.epoch for member in cluster.members if member.host == host}
+        for endpoint in health.story.rejoining if is_current else ():
+            self._promised |= {member: cluster.epoch for member in cluster.members if str(member.key) == endpoint}
+        if health.verdict == health_pb2.VERDICT_CRITICAL and not health.story.action:
+            truth.tally.violate(Violation.USELESS_REMEDY, f'{node} has no action for "{health.story.now}"')
         for remedy in _remedies_in(health):
             if problem := why_not_runnable(remedy):
                 truth.tally.violate(Violation.USELESS_REMEDY, problem)

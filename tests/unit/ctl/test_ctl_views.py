@@ -243,7 +243,7 @@ def test_recovery_shows_what_came_of_each_step_and_what_remains() -> None:
     assert (
         text(recovery_lines(RECOVERY))
         == """
-recovery 7d0c succeeded-with-losses: failover p:3306 -> r1:3306
+recovery 7d0c succeeded-with-losses (1 replica): failover p:3306 -> r1:3306
   dead-primary, cluster orders, started automatically, on node1
   fencing token 41, epoch 2, started 2026-01-31 11:59:59.000Z, took 500 ms
 finding at 2026-01-31 11:59:58.900Z: The primary does not respond.
@@ -270,7 +270,7 @@ def test_summary_of_a_recovery_begins_with_its_result_and_keeps_what_remains() -
     assert (
         text(summary_lines(RECOVERY))
         == """
-failover p:3306 -> r1:3306: succeeded-with-losses
+failover p:3306 -> r1:3306: succeeded-with-losses (1 replica)
   cluster orders, 2026-01-31 11:59:59Z, started automatically, took 500 ms
 fence promoted unfenced: not reached
 loss none, proven: r1 has all
@@ -302,7 +302,7 @@ def test_recoveries_are_one_line_each() -> None:
 2026-01-31 12:00:00Z  p:3306 -> ?
   running  ...  id  8e1d
 2026-01-31 11:59:59Z  failover p:3306 -> r1:3306
-  succeeded-with-losses  500 ms  loss none, proven  orders  7d0c"""
+  succeeded-with-losses (1 replica)  500 ms  loss none, proven  orders  7d0c"""
     )
 
 
@@ -496,7 +496,13 @@ def broken_cluster(name: str) -> health_pb2.ClusterHealth:
     add(type=Condition.TYPE_REPLICATING, reason="replica-broken", evidence="r has stopped", remedy="start it")
     add(type=Condition.TYPE_FAILOVER_READY, reason="policy", evidence="it only advises", accepted="by ada")
     cluster.story.MergeFrom(
-        health_pb2.Story(headline="writes work.", details=["r has stopped."], action="start it", alternatives=["wait"])
+        health_pb2.Story(
+            now="writes work.",
+            why=["r has stopped.", "s is down."],
+            action="start it",
+            alternatives=["wait"],
+            earlier="failed over 2 min ago.",
+        )
     )
     return cluster
 
@@ -507,10 +513,11 @@ def test_status_of_a_cluster_has_its_own_verdict_and_with_full_every_condition()
     assert (
         text(health_lines(response, NOW, of_cluster=True, full=True))
         == """
-WARNING: shop: writes work.
-  r has stopped.
+WARNING: shop: writes work. r has stopped.
+  s is down.
   To do: start it
   Or: wait
+  Earlier: failed over 2 min ago.
   Writable       true   1m00s  p commits
   Replicating    false  1m00s  replica-broken: r has stopped
                                fix: start it

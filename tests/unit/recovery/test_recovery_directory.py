@@ -30,7 +30,7 @@ def superseded(instance: Instance, *others: Instance, entry: ClusterRecord = ENT
 
 
 def test_dead_former_primary_with_lost_replicas_is_not_replaced_a_second_time() -> None:
-    assert "is a former primary: a:3306 took over in epoch 2" in superseded(primary(), A)
+    assert "is a former primary, and a:3306 took over in epoch 2" in superseded(primary(), A)
     assert "former primary" in superseded(primary(), replace(A, reading=UNREADABLE))
 
 

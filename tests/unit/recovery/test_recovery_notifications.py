@@ -43,6 +43,7 @@ FAILOVER = Recovery(
     detect_time=START,
     start_time=START,
     end_time=START + timedelta(seconds=1),
+    outage=timedelta(milliseconds=200),
     phases=(PhaseTiming("confirm", timedelta(milliseconds=40)), PhaseTiming("decide", timedelta(milliseconds=10))),
     steps=(
         Step(1, StepKind.FENCE, OLD, state=StepState.FAILED, start_time=START, error="does not respond"),
@@ -103,7 +104,12 @@ def test_message_about_a_failover_says_what_happened_and_what_to_do() -> None:
             "Error: no replica responds.",
         ),
         (
-            replace(FAILOVER, kind=RecoveryKind.SWITCHOVER, started_by="ann", write_block=timedelta(seconds=0.3)),
+            replace(FAILOVER, state=RecoveryState.SUCCEEDED_WITH_LOSSES, outage=None, outage_open=True),
+            Severity.CRITICAL,
+            "Writes: not seen to work again; `primacy status` shows the present.",
+        ),
+        (
+            replace(FAILOVER, kind=RecoveryKind.SWITCHOVER, started_by="ann", outage=timedelta(seconds=0.3)),
             Severity.INFO,
             "Writes: refused for about 0.3 s.",
         ),

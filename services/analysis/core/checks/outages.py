@@ -33,7 +33,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.remedy import durability_command, return_without_gtids
 from services.shared.topology.role import REPLACED, Role
-from services.shared.topology.server import Flavor, GroupMemberState, GroupState
+from services.shared.topology.server import CommitWait, Flavor, GroupMemberState, GroupState, WaitCause
 from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
 _SAY_NO_ANSWER: Final = frozenset(kind for kind in FindingKind if kind.name.startswith(("DEAD_", "UNREACHABLE_")))
@@ -48,6 +48,8 @@ _SAY_UNPROTECTED: Final = frozenset(
 )
 """Findings of the decision table that already report that no replica replicates from a primary."""
 _LOCKED: Final = FindingKind.LOCKED_SEMI_SYNC_PRIMARY
+_LONGEST_COMMIT_WAIT: Final = timedelta(seconds=10)
+"""The default timeout of semi-synchronous replication. Backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
 
 OURS: Final = {
@@ -96,12 +98,26 @@ def no_writer(view: ClusterView) -> Iterator[Seen]:
     first = first or next(iter(view.in_order()), None)
     if first is not None and first.reading.last_seen_time is not None and first.read_only is not None:
         cause, remedy = _why_no_writer(view, first)
-        role = "primary" if any(server.takes_writes for server in view.in_order() if server is not first) else "server"
-        yield Seen(first.key, f"no {role} of {view.name} accepts writes: {cause}", remedy)
+        yield Seen(first.key, cause, remedy)
 
 
 def _commits_wait(primary: Instance, view: ClusterView) -> bool:
-    """Return whether no commit can complete on a primary. Under strict durability, that needs no waiting commit.
+    """Return whether no commit completes on a primary, whatever it waits for."""
+    wait, seen_time = primary.commit_wait, primary.reading.last_seen_time
+    # A failed disk has its own finding, and without a known cause the session may only be slow.
+    if wait and seen_time and not wait.cause.is_failure and wait.cause is not WaitCause.UNKNOWN:
+        return seen_time - wait.begin_time >= _LONGEST_COMMIT_WAIT or _lacks_acknowledgers(primary, view)
+    return _lacks_acknowledgers(primary, view)
+
+
+def why_commits_wait(primary: InstanceKey, wait: CommitWait, view: ClusterView) -> tuple[str, str]:
+    """Return the cause of waiting commits, and the remedy."""
+    remedy = unblock_commits(view) if wait.cause is WaitCause.SEMI_SYNC else "see SHOW PROCESSLIST there"
+    return f"commits on {primary} wait ({wait.cause.text})", remedy
+
+
+def _lacks_acknowledgers(primary: Instance, view: ClusterView) -> bool:
+    """Return whether too few replicas are connected. Under strict durability, that needs no waiting commit.
 
     Clients that give up and try again keep the binary log growing, so it does not stand still.
     """
@@ -123,13 +139,15 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
             )
         held = "`primacy blockers` shows why no automatic recovery starts"
         return _answer(first, str(first.key)), f"`primacy failover {first.key}` promotes a replica; or {held}"
-    if _commits_wait(first, view):
+    if _lacks_acknowledgers(first, view):
         remedy = unblock_commits(view)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
+    if first.commit_wait is not None and _commits_wait(first, view):
+        return why_commits_wait(first.key, first.commit_wait, view)
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
     if first.sources and not all(view.sources.values()):
-        return f"its primary {first.key} replicates from {first.sources[0]}", _SEE_BLOCKERS
+        return f"the primary {first.key} replicates from {first.sources[0]}", _SEE_BLOCKERS
     if first.sources:
         promote = f"`primacy failover {view.name}` promotes one"
         return "every server of the cluster is a replica", f"{_SEE_BLOCKERS}; or {promote}"
@@ -172,7 +190,7 @@ def several_primaries(view: ClusterView) -> Iterator[Seen]:
             published = f"; the primary is {right}" if right is not None else ""
             demote = f"`primacy read-only {primary.key} on`; then `primacy rejoin {primary.key}`"
             remedy = _SEE_BLOCKERS if view.cluster.epoch else demote
-            yield Seen(primary.key, f"these servers accept writes at the same time: {names}{published}", remedy)
+            yield Seen(primary.key, f"{names} accept writes at the same time{published}", remedy)
 
 
 def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
@@ -188,7 +206,7 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
         if not server.writable:
             revoke = "revoke the privilege that exempts their accounts from read_only"
             remedy = f"stop the privileged clients that write to {server.key}, and {revoke}"
-            yield Seen(server.key, f"clients write to it although it is read-only; {published}", remedy)
+            yield Seen(server.key, f"it is read-only, but clients write to it; {published}", remedy)
         elif primary.leads:
             if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
                 yield Seen(server.key, f"it is writable and has transactions of its own; {published}", demote)

@@ -3,7 +3,7 @@
 import { beginDowntime, detach, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, serversOf, serverState, shorten, summary } from './fleet.js';
+import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, story, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
 import { recoveryLine } from './recoveries.js';
@@ -28,7 +28,7 @@ export function clusterView(name, selected) {
   if (!id) return h('p', { class: 'empty' }, fleet.caller ? `There is no cluster ${name}.` : 'Connecting …');
   const cluster = summary(id);
   const servers = new Map(serversOf(id).map((each) => [each, get('server', each)]));
-  const recoveries = all('recovery').filter(([, each]) => each.cluster === id);
+  const recoveries = all('recovery').filter(([, each]) => each.cluster === id && !isRoutine(each));
   recoveries.sort(([, one], [, other]) => other.start - one.start);
   return [
     h(
@@ -247,12 +247,12 @@ function rehearsal({ health, primary, running, loss: outlook }) {
   );
 }
 
-/** Return the last real promotion with its measured stall, and the drill. */
+/** Return the last real promotion with its outage, unless the story has it, and the drill. */
 function lastPromotion(health) {
   const { lastPromotion: last, drill } = health ?? {};
   const when = (time) => new Date(time).toLocaleString();
   const sentences = [
-    last && `The last promotion was ${ago(Date.parse(last.publishTime))}${last.stall ? `, with ${span(duration(last.stall))} without writes` : ''}.`,
+    last && !health.story?.earlier && `The last promotion was ${ago(Date.parse(last.publishTime))}${last.outage ? `, with ${span(duration(last.outage))} without writes` : ''}.`,
     drill?.problem && `The drill of ${when(drill.lastTime)}: ${drill.problem}.`,
     drill?.nextTime && `The next drill is on ${when(drill.nextTime)}.`,
   ].filter(Boolean);

@@ -150,7 +150,7 @@ function summarise(id) {
     health,
     state: stateOfVerdict(health),
     running: running?.[0],
-    remark: running ? sentence(running[1]) : health?.cause || accepted ? capitalised(health.story?.headline) : undefined,
+    remark: running ? sentence(running[1]) : health?.cause || accepted ? capitalised([health.story?.now, health.story?.why?.[0]].join(' ').trim()) : undefined,
     liveReplicas: replicas.filter(([, server]) => !server.down && (isReplica(server) || server.groupRole)).length,
     down: replicas.filter(([, server]) => server.down).length,
     replicas: replicas.map(([name, server]) => serverState(server, get('findings', name))),
@@ -215,6 +215,9 @@ export const asWords = (name) => capitalised(String(name ?? '').replaceAll('_', 
 
 export const kindWords = (recovery) =>
   recovery.change ? asWords(recovery.change) : (KINDS[recovery.kind] ?? asWords(recovery.kind));
+
+/** Return whether a recovery has only kept settings as the policy wants them, which follows most other ones. */
+export const isRoutine = ({ kind, state, by }) => kind === 'reconcile' && state === 'succeeded' && by === 'automatic';
 
 /** Return what a recovery did or does, in a sentence. */
 export function sentence(recovery) {

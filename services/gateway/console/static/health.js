@@ -10,8 +10,8 @@ const ORDER = ['critical', 'warning', 'unknown', 'pending', 'paused'];
 function stateOf({ status, severity, accepted, pending }) {
   if (accepted) return 'paused';
   if (pending) return 'pending';
-  if (status !== 'false') return 'unknown';
-  return severity === 'critical' ? 'critical' : 'warning';
+  if (severity === 'critical') return 'critical';
+  return status === 'false' ? 'warning' : 'unknown';
 }
 
 /** Return a problem with its age, its evidence and what to do. */
@@ -26,16 +26,17 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
     advice && h('p', { class: 'body quiet' }, advice),
   );
 
-/** Return the story of a cluster: whether writes work, what has happened, and the one recommended action. */
-export function story({ headline, details = [], action, alternatives = [] }, state, cluster) {
+/** Return the story of a cluster: the present, why, the one recommended action, and what happened earlier. */
+export function story({ now, why = [], action, alternatives = [], earlier }, state, cluster) {
   const options = alternatives.map((text, index) => h('p', { key: index }, remedy(text, cluster)));
   return h(
     'article',
     { class: `story-of-cluster ${state}` },
-    h('h2', null, prose(capitalised(headline))),
-    details.map((text, index) => h('p', { key: index }, prose(text))),
+    h('h2', null, prose(capitalised(now))),
+    why.map((text, index) => h('p', { key: index }, prose(text))),
     action ? h('p', { class: 'action' }, h('b', null, 'To do: '), remedy(action, cluster)) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
     options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), options),
+    earlier && h('p', { key: 'earlier', class: 'earlier quiet' }, 'Earlier: ', prose(earlier)),
   );
 }
 

@@ -3,7 +3,7 @@
 import { cancel } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, fleet, get, sentence, shorten } from './fleet.js';
+import { all, asWords, fleet, get, isRoutine, sentence, shorten } from './fleet.js';
 import { problem } from './health.js';
 import { candidates, lossNotice, stepList } from './plan.js';
 import { remedy } from './remedies.js';
@@ -12,11 +12,12 @@ import { answerTo, update } from './updates.js';
 
 const STEP = 100;
 let shownCount = STEP;
+let showsRoutine = false;
 
 const STATES = {
   running: ['working', 'running'],
   succeeded: ['good', 'succeeded'],
-  succeeded_with_losses: ['warning', 'succeeded, but some replicas do not follow'],
+  succeeded_with_losses: ['warning', 'succeeded, but not on all servers'],
   other_promoted: ['warning', 'another server was promoted than requested'],
   failed: ['critical', 'failed'],
   cancelled: ['paused', 'cancelled'],
@@ -41,9 +42,9 @@ export function recoveryLine([id, recovery], ofCluster = false) {
   );
 }
 
-function took({ blocked, takeover, start, end }) {
-  if (blocked !== undefined) return `${span(blocked)} without writes`;
-  if (takeover !== undefined) return `${span(takeover)} to the new primary`;
+function took({ outage, outageOpen, start, end }) {
+  if (outageOpen) return 'writes not confirmed';
+  if (outage !== undefined) return `${span(outage)} without writes`;
   return end ? span(end - start) : 'running';
 }
 
@@ -51,19 +52,26 @@ const clusterName = (recovery) => get('cluster', recovery.cluster)?.alias ?? rec
 
 export function recoveriesView() {
   const { held, since } = attempts();
-  const found = [...all('recovery').map((each) => [each[1].start, () => recoveryLine(each)]), ...held.map((each) => [Date.parse(each.beginTime), () => attemptLine(each)])];
+  const routineCount = all('recovery').filter(([, each]) => isRoutine(each)).length;
+  const shown = all('recovery').filter(([, each]) => showsRoutine || !isRoutine(each));
+  const found = [...shown.map((each) => [each[1].start, () => recoveryLine(each)]), ...held.map((each) => [Date.parse(each.beginTime), () => attemptLine(each)])];
   found.sort(([one], [other]) => other - one);
   const days = Map.groupBy(found.slice(0, shownCount), ([start]) => dayText(start));
   const more = () => {
     shownCount += STEP;
     update();
   };
+  const toggle = () => {
+    showsRoutine = !showsRoutine;
+    update();
+  };
+  const routine = routineCount > 0 && h('div', { class: 'actions' }, h('button', { type: 'button', class: 'chip', 'aria-pressed': String(showsRoutine), onclick: toggle }, `Durability settings: ${routineCount}`));
   return [
-    h('div', { class: 'toolbar' }, h('h1', null, 'Recoveries')),
+    h('div', { class: 'toolbar' }, h('h1', null, 'Recoveries'), routine),
     heldBack(),
     [...days].map(([day, entries]) => h('section', { key: day }, h('h2', null, day), h('ul', { class: 'line' }, entries.map(([, line]) => line())))),
     found.length > shownCount && h('button', { type: 'button', onclick: more }, 'Show older ones'),
-    !found.length && h('p', { class: 'empty' }, fleet.caller ? 'There was no recovery yet.' : 'Connecting …'),
+    !found.length && !routineCount && h('p', { class: 'empty' }, fleet.caller ? 'There was no recovery yet.' : 'Connecting …'),
     since && h('p', { class: 'quiet' }, `What was held back before ${dayText(since)}, ${timeText(since)} is not listed: the leading node started then.`),
   ];
 }
@@ -147,8 +155,7 @@ export function recoveryView(id) {
     recovery.description && h('p', { class: 'story' }, prose(recovery.description)),
     recovery.phases?.length > 0 && phases(recovery.phases),
     facts(
-      ['Without writes for', shown.blocked !== undefined && span(shown.blocked)],
-      ['New primary after', shown.takeover !== undefined && `${span(shown.takeover)}, from the failure`],
+      ['Without writes for', recovery.outageOpen ? 'longer than this recovery' : recovery.outage && span(duration(recovery.outage))],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
       ['Reason', reason],
       ['Do not follow', recovery.lostReplicas?.join(', ')],

@@ -2,7 +2,7 @@
 
 import { call } from './api.js';
 import { h } from './dom.js';
-import { asWords, sentence, shorten } from './fleet.js';
+import { asWords, get, sentence, shorten } from './fleet.js';
 import { duration, href, mark, span, timeText } from './show.js';
 import { answerTo, update } from './updates.js';
 
@@ -35,7 +35,7 @@ export function timeline(id, primary, recoveries) {
     'section',
     { class: 'timeline', 'aria-label': 'Timeline' },
     h('header', null, h('h2', null, 'Timeline'), Object.keys(RANGES).map((name) => h('button', { key: name, type: 'button', class: 'chip', 'aria-pressed': String(name === chosen), onclick: choose(name) }, name))),
-    row('Primary', terms(primary, recoveries, start, end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, shorten(server)))),
+    row('Primary', terms(primary, recoveries, Math.max(start, knownSince(id, recoveries, samples)), end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, shorten(server)))),
     row('Lag', lagChart(lags, Math.max(highest, LEAST_SCALE), at), h('span', { class: 'highest quiet' }, lags.length ? (highest ? `at most ${span(highest)}` : 'none') : 'not known')),
     row('Events', events(recoveries, changes).filter(({ moment }) => moment >= start).map(({ moment, state, text, link }) => h('a', { class: 'event', href: link, title: `${timeText(moment)} ${text}`, style: { left: `${at(moment)}%` } }, mark(state, text)))),
     h('span'),
@@ -43,17 +43,26 @@ export function timeline(id, primary, recoveries) {
   );
 }
 
+/** Return the earliest moment at which the cluster is known to have had a primary; nothing is drawn before it. */
+function knownSince(id, recoveries, samples) {
+  const published = get('primary', id)?.since ?? Infinity;
+  if (!recoveries.some(([, recovery]) => hasPromoted(recovery))) return published;
+  return Math.min(published, recoveries.at(-1)[1].start, ...samples.slice(0, 1).map(({ beginTime }) => Date.parse(beginTime)));
+}
+
+const hasPromoted = ({ kind, state, failed, successor }) => PROMOTIONS.includes(kind) && successor && successor !== failed && !['running', 'failed', 'cancelled'].includes(state);
+
 /** Return the periods of the primaries, newest first. */
 function terms(primary, recoveries, start, end) {
   const periods = [];
   let [server, to] = [primary, end];
-  for (const [, { kind, state, failed, successor, end: moment }] of recoveries) {
-    const hasPromoted = PROMOTIONS.includes(kind) && successor && successor !== failed && !['running', 'failed', 'cancelled'].includes(state);
-    if (!hasPromoted || moment < start) continue;
+  for (const [, recovery] of recoveries) {
+    const { failed, successor, end: moment } = recovery;
+    if (!hasPromoted(recovery) || moment < start) continue;
     periods.push({ server: successor, from: moment, to });
     [server, to] = [failed, moment];
   }
-  return server ? [...periods, { server, from: start, to }] : periods;
+  return server && start < end ? [...periods, { server, from: start, to }] : periods;
 }
 
 /** Return a bar for each minute with a known lag; a lag of zero is a thin line, and an unknown one a gap. */

@@ -58,7 +58,7 @@ def weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
 def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
     primary, policy, usual = replica_set.failed, replica_set.policy, choose(replica_set).best
     if usual is None:
-        yield Weakness(Harm.REFUSED, primary.key, "a failover would be refused: no replica may be promoted")
+        yield Weakness(Harm.REFUSED, primary.key, "a failover would be refused, because no replica may be promoted")
         return
     yield from _of_outcome(replica_set, usual, None)
 
@@ -72,7 +72,7 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
         if result is None or result.behind > usual.behind:
             case = f"if only {replica.key} has the last write"
             if replica_set.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_ONE, policy):
-                text = f"{case}, a failover would be refused: it can be neither promoted nor a donor"
+                text = f"{case}, a failover would be refused, because it can be neither promoted nor a donor"
                 yield Weakness(Harm.REFUSED, replica.key, text)
             elif may_acknowledge(replica):
                 yield Weakness(Harm.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it")
@@ -102,7 +102,7 @@ def _of_outcome(replica_set: ReplicaSet, result: Outcome, ahead: Instance | None
     for replica in replica_set.reachable:
         is_excused = replica is ahead or replica.downtime or not replica.replicating
         if replica.key in result.lost and not is_excused:
-            text = f"{failover} would leave {replica.key} without a source: {result.lost[replica.key]}"
+            text = f"{failover} would leave {replica.key} without a source ({result.lost[replica.key]})"
             yield Weakness(Harm.REPLICA_LOST, replica.key, text)
 
 

@@ -81,7 +81,7 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: Cluster
             return ""  # Its replicas need another source.
         return f"{primary}, its co-primary, is the primary, and no other server replicates from {server}"
     if finding.server_uuid in record.former_uuids or any(former.endpoint == server for former in record.former):
-        return f"{server} is a former primary: {primary} took over in epoch {record.epoch}"
+        return f"{server} is a former primary, and {primary} took over in epoch {record.epoch}"
     return f"{primary} is the primary of this cluster"
 
 

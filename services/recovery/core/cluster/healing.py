@@ -36,20 +36,33 @@ def healed_promotions(
         records: The records of the cluster in the journal.
         healthy_since: Since when all conditions that analysis reports have been true; None = they are not.
     """
-    promotions = [
-        (now - record.close_time, record.recovery)
-        for record in records
-        if record.close_time is not None and record.recovery.counts_as_promotion and record.recovery.state.promoted
-    ]
-    blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
-    automatic = sum(age < timedelta(hours=1) and recovery.started_by == AUTOMATIC for age, recovery in promotions)
-    if not blocking or automatic >= MOST_PER_HOUR or any(age < HEALTHY_FOR for age, _ in promotions):
-        return []
+    ended = [(now - record.close_time, record.recovery) for record in records if record.close_time is not None]
     is_whole = all(member.role in (Role.PRIMARY, Role.REPLICA) for member in cluster.members)
-    if not is_whole or healthy_since is None or now - healthy_since < HEALTHY_FOR:
+    is_settled = all(age >= HEALTHY_FOR for age, recovery in ended if _has_promoted(recovery))
+    if not is_whole or not is_settled or healthy_since is None or now - healthy_since < HEALTHY_FOR:
         return []
     history = [record.recovery for record in sorted(records, key=lambda record: record.register_time or now)]
-    return blocking if all(lost_nothing(recovery, history) for recovery in blocking) else []
+    return healable_promotions(ended, history, block_period)
+
+
+def healable_promotions(
+    ended: Sequence[tuple[timedelta, Recovery]], history: Sequence[Recovery], block_period: timedelta
+) -> list[Recovery]:
+    """Return the promotions whose block ends once the cluster is whole and healthy: all that block, or none.
+
+    Args:
+        ended: The recoveries of the cluster that have ended, each after its age.
+        history: All its recoveries, oldest first.
+    """
+    promotions = [(age, recovery) for age, recovery in ended if _has_promoted(recovery)]
+    blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
+    automatic = sum(age < timedelta(hours=1) and recovery.started_by == AUTOMATIC for age, recovery in promotions)
+    is_harmless = automatic < MOST_PER_HOUR and all(lost_nothing(recovery, history) for recovery in blocking)
+    return blocking if is_harmless else []
+
+
+def _has_promoted(recovery: Recovery) -> bool:
+    return recovery.counts_as_promotion and recovery.state.promoted
 
 
 def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:

@@ -178,7 +178,7 @@ def policy(_: Finding, context: GateContext) -> Closed | None:
     mode, source = context.policy.mode, context.policy.source_of("mode")
     if mode is Mode.ACT:
         return None
-    reason = f"the mode is `{mode.value}`, from {source}: no server is changed, not even on request"
+    reason = f"the mode is `{mode.value}`, from {source}, so no server is changed, not even on request"
     stored = context.policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
     remedy = remedy_of(context.policy.scope_of("mode"), context.registry)

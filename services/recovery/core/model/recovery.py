@@ -163,7 +163,9 @@ class Recovery:
     semi_sync_source: SemiSyncSource | None = None
     options: RecoveryOptions | None = None
     write_block: timedelta | None = None
-    stall: timedelta | None = None
+    outage: timedelta | None = None
+    outage_open: bool = False
+    durability_lowered: bool = False
     cancelled_by: str = ""
     acknowledgement: Acknowledgement | None = None
     description: str = ""
@@ -191,18 +193,6 @@ class Recovery:
         if promote is None or promote.start_time is None or promote.state is not StepState.DONE:
             return None
         return promote.end_time or promote.start_time
-
-    @property
-    def outage(self) -> timedelta | None:
-        """The measured time without a writable primary; None = not known, as after a promotion by hand."""
-        if self.write_block is not None:
-            return self.stall or self.write_block
-        promote, end = self.last_step(StepKind.PROMOTE), self.promotion_time
-        is_adopted = self.requested_successor is not None and self.started_by == AUTOMATIC
-        if promote is None or promote.elapsed is None or end is None or self.start_time is None or is_adopted:
-            return None
-        waited = sum((timing.elapsed for timing in self.phases if timing.phase in ("confirm", "decide")), timedelta())
-        return end - min(self.start_time - waited, self.failure_time or end)
 
     @property
     def requested_successor(self) -> InstanceKey | None:

@@ -23,6 +23,7 @@ from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.outage import record_outage
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
     promotion_step,
@@ -91,7 +92,9 @@ def failover(run: Run) -> Procedure[None]:
     fenced = run.is_done(StepKind.FENCE, run.recovery.failed) and not run.situation().is_fenced_from_outside
     if not fenced and run.recovery.last_step(StepKind.LOCK_OUT) is None:
         run.record(lock_out_step(run.old_primary))
-    yield from complete_promotion(run, promoted)
+    if run.cluster.remembered.strict and not run.policy.is_strict:
+        run.update(durability_lowered=True)
+    record_outage(run, can_commit=(yield from complete_promotion(run, promoted)))
 
 
 def _promote_best_replica(run: Run) -> Procedure[StepResult]:

@@ -35,7 +35,7 @@ from services.recovery.core.steps.promote import PromoteResult, enable_events, p
 from services.recovery.core.steps.publish import PublishResult
 from services.recovery.core.steps.repoint import ErrantResult, follow_step, repoint_step, swap_semi_sync, unstarted_step
 from services.recovery.core.steps.restore import restore_steps
-from services.recovery.core.steps.verify import VerifyCommand, verify_step
+from services.recovery.core.steps.verify import DifferenceResult, VerifyCommand, verify_step
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -212,8 +212,8 @@ def _is_ours(run: Run, restore: Step) -> bool:
     )
 
 
-def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]:
-    """Publish the new primary, make the other servers its replicas, and verify the result.
+def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]:
+    """Publish the new primary, make the other servers its replicas, and return whether its commits complete.
 
     A replica that cannot be re-pointed is recorded as lost, and the recovery continues.
     """
@@ -259,6 +259,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     if run.has_routers:
         yield from execute(Step(0, StepKind.ROUTE))
     run.end(*_verdict(run, verified))
+    return verified.done or (isinstance(verified, DifferenceResult) and verified.can_commit)
 
 
 def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
@@ -345,7 +346,7 @@ def _record_lost(run: Run, replica: InstanceKey, error: str) -> None:
 
 
 def _record_errant(run: Run, result: StepResult) -> None:
-    if isinstance(result, ErrantResult):
+    if isinstance(result, ErrantResult | DifferenceResult) and result.errant:
         proof = f"{run.recovery.failed} wrote these after the new primary had caught up with it"
         run.update(loss=Loss(LossState.BOUNDED, result.errant, proof))
 

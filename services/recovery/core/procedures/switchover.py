@@ -22,7 +22,8 @@ from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.failover import why_no_primary
-from services.recovery.core.procedures.logins import has_moved, release_commits, try_logins
+from services.recovery.core.procedures.logins import release_commits, try_logins
+from services.recovery.core.procedures.outage import record_outage, record_outage_of_rollback
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
     promotion_step,
@@ -30,7 +31,6 @@ from services.recovery.core.procedures.promotion import (
     require_single_writer,
     stop_other_writers,
     take_choice,
-    will_acknowledge,
     with_rollback,
 )
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
@@ -44,7 +44,7 @@ from services.recovery.core.steps.block import BlockResult, block_step, long_wri
 from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.demote import demote_step
-from services.recovery.core.steps.operations import SetSemiSync, WaitForClients
+from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.steps.promote import PromoteResult
 from services.shared.mysql.gtid import parse_gtid_set
@@ -66,14 +66,13 @@ def switchover(run: Run) -> Procedure[None]:
         promoted = yield from with_rollback(run, _hand_over(run))
     except Abort:
         _record_write_block(run, None, run.now)
-        _record_stall(run, run.now)
+        record_outage_of_rollback(run)
         if run.recovery.last_step(StepKind.BLOCK) is None:
             yield from release_commits(run)
         raise
     if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
         run.update(loss=Loss(LossState.UNKNOWN, "", doubt))
-    yield from complete_promotion(run, promoted)
-    _record_stall(run, _commit_time(run))
+    record_outage(run, can_commit=(yield from complete_promotion(run, promoted)))
 
 
 def drain_length(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:
@@ -213,34 +212,6 @@ def _record_write_block(run: Run, since: datetime | None, until: datetime) -> No
     )
     if since := since or next((step.start_time for step in blocks), None):
         run.update(write_block=until - since)
-
-
-def _record_stall(run: Run, until: datetime) -> None:
-    """Record how long applications could not commit, from the first step that drained them or blocked writes."""
-    blocks = (step for step in run.recovery.steps if step.kind is StepKind.BLOCK)
-    noticed = (step for step in blocks if step.operations_of(WaitForClients) or step.state is not StepState.SKIPPED)
-    if since := next((step.start_time for step in noticed), None):
-        run.update(stall=until - since)
-
-
-def _commit_time(run: Run) -> datetime:
-    """Return when the new primary was published, and had the replicas that its commits wait for."""
-    recovery = run.recovery
-    publish, promote = recovery.last_step(StepKind.PUBLISH), recovery.last_step(StepKind.PROMOTE)
-    assert publish is not None
-    assert promote is not None
-    published = publish.end_time or run.now
-    waits = promote.operations_of(SetSemiSync)
-    count = next((wait.replica_count or 1 for wait in waits if wait.source), 0)
-    connections = (
-        step
-        for step in reversed(recovery.steps)  # The first of each replica counts.
-        if (step.kind, step.state, step.source) == (StepKind.REPOINT, StepState.DONE, None)
-        or (step.kind is StepKind.LOG_IN and has_moved(run, step))
-    )
-    end_times = {step.instance: step.end_time for step in connections}
-    connected = sorted(end for key, end in end_times.items() if key and end and will_acknowledge(run, key))
-    return run.now if len(connected) < count else max([published, *connected[:count]])
 
 
 def plan_switchover(situation: Situation) -> Plan:

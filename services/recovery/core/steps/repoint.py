@@ -35,7 +35,7 @@ class RepointCommand(ApplierCommand):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ErrantResult(StepResult):
-    """Result of REPOINT or VERIFY if an old primary has transactions that the new one lacks: their GTID set."""
+    """Result of REPOINT if an old primary has transactions that the new one lacks: their GTID set."""
 
     errant: str
 

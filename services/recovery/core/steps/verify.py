@@ -33,5 +33,18 @@ class VerifyCommand(Command):
         return self.done(reading=server)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DifferenceResult(StepResult):
+    """Result of VERIFY if a server is not in the expected state.
+
+    Attributes:
+        can_commit: The difference does not keep applications from committing on the primary.
+        errant: The GTID set of the transactions that the old primary has, and the new one lacks; empty = none.
+    """
+
+    can_commit: bool
+    errant: str = ""
+
+
 def verify_step(primary: InstanceKey | None) -> Step:
     return Step(0, StepKind.VERIFY, primary)

@@ -17,7 +17,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.health.readiness import RECOVERY_BLOCKED
-from services.recovery.health.verdict import is_explained_by, type_name, verdict_of
+from services.recovery.health.verdict import cause_of, headline_of, is_explained_by, type_name, verdict_of
 from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.items import moment
 from services.shared.topology.codes import code_for
@@ -34,6 +34,7 @@ _CONSEQUENCE: Final = timedelta(minutes=1)
 """An alarm that begins within this time of a recovery, or of a worse alarm, counts as its consequence."""
 _HAVE_OWN_MESSAGE: Final = (RECOVERY_BLOCKED, "anti-flapping")
 """Reasons of conditions that the message about a recovery has reported."""
+_NO_OUTAGE: Final = (health_pb2.Story.WRITES_UNSPECIFIED, health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
 _LONG_AGO: Final = datetime.min.replace(tzinfo=UTC)
 _SILENT: Final = frozenset({BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN})
 """Blockers that are part of a recovery's normal course."""
@@ -176,6 +177,13 @@ def of_condition(condition: Condition, cluster: str = "") -> Notification:
     )
 
 
+def _of_alarm(alarm: Condition, cluster: health_pb2.ClusterHealth) -> Notification:
+    """Return the message about a problem of a cluster. If writes are affected, its title begins with that."""
+    notification = of_condition(alarm, cluster.name)
+    is_outage = cluster.story.writes not in _NO_OUTAGE and alarm == cause_of(cluster.conditions)
+    return replace(notification, title=headline_of(cluster)) if is_outage else notification
+
+
 def of_lost_quorum(fleet: health_pb2.FleetHealth, now: datetime) -> Notification | None:
     """Return the message about a group without a leader; None: it has one, or had one a moment ago."""
     quorum = next((cause for cause in fleet.conditions if cause.type == Condition.TYPE_QUORUM and cause.reason), None)
@@ -232,6 +240,7 @@ def example(now: datetime) -> Notification:
             detect_time=began,
             start_time=began,
             end_time=now,
+            outage=promote.elapsed,
         ),
         timedelta(hours=1),
     )
@@ -280,7 +289,7 @@ def current_events(
         *(of_blocked(blocked_finding, findings.get(blocked_finding.instance)) for blocked_finding in lasting),
         *map(of_condition, of_group.values()),
         *(
-            of_condition(alarm, cluster.name)
+            _of_alarm(alarm, cluster)
             for cluster in clusters
             if cluster.verdict > health_pb2.VERDICT_PENDING
             for alarm in _alarms(filter(is_news, _causes(cluster.conditions)))
@@ -326,7 +335,7 @@ def _severity(recovery: Recovery) -> Severity:
     if not recovery.state.promoted:
         is_urgent = recovery.state is RecoveryState.FAILED and not recovery.kind.attaches
         return Severity.CRITICAL if is_urgent else Severity.WARNING
-    if _may_have_lost(recovery):
+    if _may_have_lost(recovery) or recovery.outage_open:
         return Severity.CRITICAL
     requested = recovery.started_by != AUTOMATIC and recovery.state is RecoveryState.SUCCEEDED
     return Severity.INFO if requested else Severity.WARNING
@@ -358,6 +367,7 @@ def _title(recovery: Recovery) -> str:
     names = {"failed": recovery.failed, "successor": recovery.successor}
     if recovery.state.promoted:
         done = _DONE.get(recovery.kind, "{failed} has failed, {successor} is the new primary").format(**names)
+        done += "; WRITES MAY STILL FAIL" if recovery.outage_open else ""
         return f"{done}; TRANSACTIONS MAY BE LOST" if _may_have_lost(recovery) else done
     if recovery.state is RecoveryState.CANCELLED:
         return f"the {_name(recovery)} of {recovery.failed} was cancelled"
@@ -403,6 +413,8 @@ def _outcome(recovery: Recovery) -> Facts:
     down = recovery.outage
     if down is not None:
         yield "Writes", f"refused for about {down.total_seconds():.1f} s"
+    elif recovery.outage_open:
+        yield "Writes", "not seen to work again; `primacy status` shows the present"
     elif recovery.kind.begins_with_freeze and not recovery.state.promoted:
         yield "Writes", "refused until a server is promoted"
 

@@ -1,0 +1,74 @@
+"""Measures for how long a failover or a switchover has left applications without writes. Pure.
+
+The outage begins when the old primary was last known to serve applications. It ends when commits complete on the new
+primary, and the routers name it. Both events follow from the steps, so the measurement adds no statement and no wait.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.recovery.core.procedures.logins import has_moved
+from services.recovery.core.procedures.promotion import will_acknowledge
+from services.recovery.core.procedures.run import Run
+from services.recovery.core.steps.operations import SetSemiSync, WaitForClients
+
+_PROMPT_ANSWER: Final = timedelta(milliseconds=250)
+"""Routers are asked last. If they confirm the new primary within this time, they have had it since its publication."""
+
+
+def record_outage(run: Run, *, can_commit: bool) -> None:
+    """Record the outage of a completed promotion. It stays open unless commits and routers were seen to work."""
+    if run.cluster.is_closed:  # Applications have no writes to lose.
+        return
+    if not can_commit or run.recovery.routing_error:
+        run.update(outage_open=True)
+    elif (start_time := _start_time(run.recovery)) is not None:
+        run.update(outage=max(filter(None, (_commit_time(run), _late_route_time(run.recovery)))) - start_time)
+
+
+def record_outage_of_rollback(run: Run) -> None:
+    """Record the outage of a switchover that has just been rolled back, if applications have noticed it."""
+    if not run.cluster.is_closed and (start_time := _start_time(run.recovery)) is not None:
+        run.update(outage=run.now - start_time)
+
+
+def _start_time(recovery: Recovery) -> datetime | None:
+    """Return when the old primary last served applications; None: it is not known, as after a promotion by hand."""
+    if recovery.kind is RecoveryKind.SWITCHOVER:
+        blocks = (step for step in recovery.steps if step.kind is StepKind.BLOCK)
+        noticed = (step for step in blocks if step.operations_of(WaitForClients) or step.state is not StepState.SKIPPED)
+        return next((step.start_time for step in noticed), None)
+    if recovery.started_by != AUTOMATIC:
+        return recovery.failure_time or recovery.start_time  # A primary that has not failed is fenced first.
+    return (recovery.failure_time or recovery.detect_time) if recovery.requested_successor is None else None
+
+
+def _commit_time(run: Run) -> datetime:
+    """Return when the new primary was published, and had the replicas that its commits wait for."""
+    recovery = run.recovery
+    publish, promote = recovery.last_step(StepKind.PUBLISH), recovery.last_step(StepKind.PROMOTE)
+    assert publish is not None
+    assert promote is not None
+    published = publish.end_time or run.now
+    count = next((wait.replica_count or 1 for wait in promote.operations_of(SetSemiSync) if wait.source), 0)
+    if not count:
+        return published
+    connections = (
+        step
+        for step in reversed(recovery.steps)  # The first of each replica counts.
+        if (step.kind, step.state, step.source) == (StepKind.REPOINT, StepState.DONE, None)
+        or (step.kind is StepKind.LOG_IN and has_moved(run, step))
+    )
+    end_times = {step.instance: step.end_time for step in connections}
+    connected = sorted(end for key, end in end_times.items() if key and end and will_acknowledge(run, key))
+    return run.now if len(connected) < count else max([published, *connected[:count]])
+
+
+def _late_route_time(recovery: Recovery) -> datetime | None:
+    """Return when the last router confirmed the new primary; None: there is none, or none was late."""
+    route = recovery.last_step(StepKind.ROUTE)
+    return route.end_time if route is not None and (route.elapsed or timedelta()) > _PROMPT_ANSWER else None

@@ -1,0 +1,102 @@
+"""Every sentence of the story of a cluster, by slot. Pure.
+
+A sentence is whole, and is never joined to another one. `evidence` and `reason` are clauses of conditions and blockers.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Final
+
+_MOST_NAMES: Final = 4
+
+
+class Sentence(enum.Enum):
+    """A template. Calling it returns the sentence."""
+
+    # Now. These follow the name of the cluster.
+    WRITES_WORK = "writes work{on_primary}."
+    DATA_AT_RISK = "writes work{on_primary}, but data is at risk."
+    PROTECTION_REDUCED = "writes work{on_primary}, but protection is reduced."
+    EVIDENCE_MISSING = "writes work{on_primary}, but some evidence is missing."
+    WRITES_CLOSED = "{closure} since {time}."
+    WRITES_RESUME = "writes are resuming."
+    WRITES_FAIL = "writes FAIL for {span}."
+    WRITES_MAY_FAIL = "writes may fail."
+    WRITES_UNSAFE = "writes are not safe."
+    WRITES_MISROUTED = "applications do not reach the primary."
+    WRITES_UNKNOWN = "whether writes work is not known."
+
+    # Why.
+    EVIDENCE = "{evidence}."
+    PRIMARY_DOWN = "The primary {server} is down."
+    SERVER_DOWN = "{servers} is down."
+    SERVERS_DOWN = "{servers} are down."
+    WILL_REJOIN = "{server} will rejoin by itself."
+    MAY_REJOIN = "{server} will rejoin by itself, unless it needs a rebuild."
+    KEEP_DATA = "Keep the data of {server}, which may have the last writes."
+    REJOIN_FAILED = "The rejoin of {server} has failed ({error})."
+    RUNNING = "A {procedure} of {server} is running."
+    WAITING = "primacy waits, because {reason}."
+    HOLD_UNTIL_HEALTHY = "Automatic failover is on hold until the cluster has been healthy for a minute."
+    HOLD_UNTIL_WHOLE = (
+        "Automatic failover is on hold until every server has been back and healthy for a minute, for {span} at most."
+    )
+    HOW_TO_OPEN = "`primacy read-only {primary} off` opens the writes."
+    DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."
+    ACCEPTED = "A problem of {server} is accepted ({how})."
+    ACCEPTED_WEAKNESS = "{evidence} ({how})."
+    NO_FAILOVER = "There is no automatic failover ({how})."
+    FURTHER_PROBLEMS = "`primacy findings` and `primacy status --full` list {count} more."
+    LOSSLESS_FAILOVER = "A failover now would promote {server}, and lose nothing."
+    LOSSY_FAILOVER = "A failover now would promote {server}, and may lose the last writes."
+
+    # Earlier. These follow that word, and end with a `LossPhrase`.
+    PROMOTED = "{verb} {when}, {former} -> {successor}, {loss}."
+    PROMOTED_WITH_OUTAGE = "{verb} {when}, {former} -> {successor}, {span} without writes, {loss}."
+
+    def __call__(self, **values: object) -> str:
+        """Return the sentence. Evidence begins with a capital, unless its first word is a name or an address."""
+        if evidence := str(values.get("evidence", "")):
+            word = evidence.partition(" ")[0].rstrip(",")
+            is_name = word == "primacy" or not word.isalpha()
+            values["evidence"] = (evidence if is_name else evidence[0].upper() + evidence[1:]).rstrip(".")
+        return self.value.format(**values)
+
+
+class LossPhrase(enum.Enum):
+    """What a promotion has lost."""
+
+    NOTHING = "nothing lost"
+    NONE_FOUND = "no loss found"
+    POSSIBLE = "the last writes may be lost"
+    ONE = "up to 1 transaction lost"
+    BOUNDED = "up to {count} transactions lost"
+    SOME = "transactions were lost"
+    LATER_WRITES = "but {former} has writes that the primary lacks"
+
+
+def span_text(span: timedelta, *, with_tenths: bool = False) -> str:
+    """Return a duration in its largest unit, and never zero; `with_tenths`: a short one has tenths of a second."""
+    seconds = span.total_seconds()
+    if seconds < 10 and with_tenths:
+        return f"{max(seconds, 0.1):.1f} s"
+    if seconds < 120:
+        return f"{max(seconds, 1):.0f} s"
+    return f"{seconds // 60:.0f} min" if seconds < 7200 else f"{seconds // 3600:.0f} h"
+
+
+def age_text(age: timedelta) -> str:
+    """Return when something happened. It changes at most once a minute, because watchers receive each change."""
+    if age < timedelta(minutes=1):
+        return "just now"
+    return "1 min ago" if age < timedelta(minutes=2) else f"{span_text(age)} ago"
+
+
+def names_text(names: Sequence[str]) -> str:
+    """Return names as in `a, b and c`; of many, the first few and the number of the others."""
+    if len(names) > _MOST_NAMES:
+        names = [*names[: _MOST_NAMES - 1], f"{len(names) - _MOST_NAMES + 1} more"]
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
