@@ -20,8 +20,8 @@ class CommitProgress:
     """Tracks the position and the disk activity of a writable server.
 
     Attributes:
-        stands_still: The last probe showed no completed commit, so the next one must read the sessions. On a server that
-            commits they are never read, because it may have thousands.
+        stands_still: The last probe showed no completed commit, so the next one must read the sessions. On a server
+            that commits they are never read, because it may have thousands.
     """
 
     def __init__(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
@@ -12,7 +13,7 @@ import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from playwright.async_api import Browser, Page, expect
-from primacy.consensus.v1 import journal_pb2
+from primacy.consensus.v1 import journal_pb2, primary_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
@@ -184,6 +185,36 @@ async def test_timeline_shows_the_primaries_the_lag_and_the_failover(page: Page)
         await expect(page.locator(".timeline .event")).to_have_attribute("href", "#/recovery/1")
         await page.get_by_role("button", name="Last day").click()
         await expect(page.locator(".timeline .highest")).to_have_text("at most 40 s")
+
+
+async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folded(page: Page) -> None:
+    fleet, now = cluster_named("shop", 2), datetime.now(UTC)
+    node, began = ScriptedNode(fleet), time_to_proto(now - timedelta(minutes=6))
+    primary = primary_pb2.Primary(cluster_id=fleet[0].cluster_id, endpoint=fleet[0].endpoint, publish_time=began)
+    reconcile = recovery_pb2.Recovery(
+        kind=recovery_pb2.RECOVERY_KIND_RECONCILE, state=recovery_pb2.Recovery.STATE_SUCCEEDED, started_by="automatic"
+    )
+    record = journal_pb2.RecoveryRecord(
+        recovery_id="1",
+        cluster_id=primary.cluster_id,
+        failed_instance=primary.endpoint,
+        data=reconcile.SerializeToString(),
+        register_time=began,
+        close_time=began,
+    )
+    node.first["WatchPrimaries"] = lambda: primary_pb2.WatchPrimariesResponse(revision=1, changed=[primary])
+    node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[record])
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
+        routine = page.get_by_role("button", name="Durability settings: 1")
+        await expect(routine).to_be_visible()
+        await expect(page.locator(".line li")).to_have_count(0)
+        await routine.click()
+        await expect(page.locator(".line li")).to_contain_text("Durability settings applied")
+
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await expect(page.locator(".timeline .term")).to_have_attribute("style", re.compile(r"left: 8\d"))
+        await expect(page.locator(".past, .timeline .event")).to_have_count(0)
 
 
 async def _drag(page: Page, server: str, target: str) -> None:

@@ -13,11 +13,13 @@ from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Downtime, Instance, Rewind, UnreadEndpoint
 from services.shared.topology.server import (
+    CommitWait,
     Flavor,
     GreyState,
     MariadbGtidState,
     SemiSync,
     ServerSettings,
+    WaitCause,
     WriteProbeState,
 )
 from tests.unit.analysis.builders import START, State, a_primary, a_replica, a_topology, at, with_channel
@@ -125,6 +127,13 @@ def test_commit_that_waits_for_acknowledgements_is_not_errant(analyst: Analyst) 
 )
 def test_read_only_off_does_not_prove_that_clients_can_write(analyst: Analyst, changes: dict[str, Any]) -> None:
     assert untrue(analyst, 0, replace(a_primary(), **changes)) == {"writable": "no-evidence pending"}
+
+
+@pytest.mark.parametrize("cause", [WaitCause.SEMI_SYNC, WaitCause.LOCK, WaitCause.BUSY])
+def test_commits_that_keep_waiting_are_an_outage_whatever_the_cause(analyst: Analyst, cause: WaitCause) -> None:
+    readings = {now: replace(a_primary(seconds=now), commit_wait=CommitWait(at(0), cause)) for now in (3, 10, 15)}
+    reasons = [untrue(analyst, now, server, a_replica(1, seconds=now))["writable"] for now, server in readings.items()]
+    assert reasons == ["no-evidence pending", "no-writable-primary pending", "no-writable-primary"]
 
 
 def test_co_primaries_are_healthy(analyst: Analyst) -> None:

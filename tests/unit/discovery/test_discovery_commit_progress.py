@@ -32,6 +32,7 @@ STATES = {
         pytest.param({"storage_s": 9, "bytes_per_s": 1}, WaitCause.BUSY, id="slow_disk"),
         pytest.param({"storage_s": 9, "rows": 1_000_000}, WaitCause.BUSY, id="huge_commit"),
         pytest.param({"storage_s": 9, "semi_sync_s": 9}, WaitCause.SEMI_SYNC, id="behind_semi_sync"),
+        pytest.param({"semi_sync_s": 9, "commits_per_s": 1}, WaitCause.SEMI_SYNC, id="clients_try_again"),
         pytest.param({"lock_s": 9}, WaitCause.LOCK, id="backup"),
         pytest.param({"update_s": 9, "row_locked": 1}, None, id="row_lock"),
         pytest.param({"update_s": 9, "bytes_per_s": 1}, None, id="large_update"),
