@@ -300,6 +300,7 @@ def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
         replica = fleet.clusters[0].members[2]
         assert await fleet.workstation.run(f"drain {replica.key}")
         await fail(fleet, replica, 15)
+        assert await fleet.world.until(lambda: health_of(fleet).HasField("rehearsal"), 10)
         assert re.search(r"would acknowledge \(\S+ is drained by", status(fleet))
         replica.start()
         fleet.checker.on_fault()
