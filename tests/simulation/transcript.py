@@ -39,7 +39,7 @@ _MASKS: Final = (
     (re.compile(r":3306\b"), ""),
     (re.compile(rf"{_UUID}(?::[\d-]+)+(?:,\s*{_UUID}(?::[\d-]+)+)*"), "GTIDS"),
     (re.compile(_UUID), "ID"),
-    (re.compile(r"\b(?:\d{4}-\d\d-\d\d )?\d\d:\d\d:\d\d(?: UTC)?"), "TIME"),
+    (re.compile(r"\b(?:\d{4}-\d\d-\d\d )?\d\d:\d\d:\d\d(?:\.\d+)?(?: UTC)?"), "TIME"),
     (re.compile(r"\b\d+-\d+-[\d-]+(?:,\d+-\d+-[\d-]+)*"), "GTIDS"),
     (re.compile(r"\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{8}\b|\b\d{8}\b"), "ID"),
     (re.compile(r"\b[\d.]+ (?:ms|s|min|h)\b(?: \d+ (?:s|min)\b)?"), "TIME"),

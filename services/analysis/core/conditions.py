@@ -109,9 +109,10 @@ def _open(view: ClusterView) -> Iterator[Gap]:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:
             by_command, by_sql = f"`primacy read-only {writer.key} off`", "switch transaction_read_only off there"
-            yield Gap(writer.key, "new sessions start read-only", by_command if writer.is_partly_fenced else by_sql)
+            advice = by_command if writer.is_partly_fenced else by_sql
+            yield Gap(writer.key, "new sessions start read-only", advice, is_critical=True)
         if writer.settings is not None and writer.settings.offline_mode:
-            yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there")
+            yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there", is_critical=True)
         if writer.grey is not None and writer.grey.saturated:  # Probes keep their connection, so they still succeed.
             yield Gap(
                 writer.key, "almost all its connections are in use", "raise max_connections, or end idle sessions"

@@ -17,7 +17,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.healing import healable_promotions, lost_nothing
+from services.recovery.core.cluster.healing import HEALTHY_FOR, healable_promotions, lost_nothing
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
@@ -304,6 +304,8 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
     running = facts.running
     if cause.reason == _HOLD:
         return _of_hold(cause, facts)
+    if running is not None and cause.reason == "recovery-open":
+        return next(_running(facts))
     if running is not None and running.kind.attaches and cause.instance == str(running.failed):
         return _evidence(cause)._replace(source=None)
     if error := _rejoin_error(cause, facts):
@@ -342,16 +344,18 @@ def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
 
 
 def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
-    """Return the hold after a failover. It needs an operator only if it does not end early by itself."""
+    """Return the hold after a failover. It needs an operator only if it is all that remains, and does not end soon."""
     ended = [(facts.now - recovery.end_time, recovery) for recovery in facts.history if recovery.end_time]
     healable = healable_promotions(ended, facts.history, facts.policy.block_period)
+    is_whole = all(member.role is Role.REPLICA and member.replicates for member in facts.cluster.others)
     if not healable:
-        return _evidence(cause)
-    if all(member.role is Role.REPLICA for member in facts.cluster.others):
-        return _Problem([Sentence.HOLD_UNTIL_HEALTHY()], cause, is_optional=True)
+        return _evidence(cause)._replace(is_optional=not is_whole)
     remaining = facts.policy.block_period - min(age for age, recovery in ended if recovery in healable)
-    span = span_text(timedelta(minutes=math.ceil(remaining / timedelta(minutes=1))))
-    return _Problem([Sentence.HOLD_UNTIL_WHOLE(span=span)], cause, is_optional=True)
+    if remaining <= HEALTHY_FOR:
+        return _evidence(cause)._replace(is_optional=True)
+    span = f"{math.ceil(remaining / timedelta(minutes=1))} min"
+    sentence = Sentence.HOLD_UNTIL_HEALTHY() if is_whole else Sentence.HOLD_UNTIL_WHOLE(span=span)
+    return _Problem([sentence], cause, is_optional=True)
 
 
 def _waits(facts: ClusterFacts) -> Iterator[_Problem]:

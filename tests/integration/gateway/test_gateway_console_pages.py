@@ -206,7 +206,7 @@ async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folde
     node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[record])
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
-        routine = page.get_by_role("button", name="Durability settings: 1")
+        routine = page.get_by_role("button", name="Show durability settings (1)")
         await expect(routine).to_be_visible()
         await expect(page.locator(".line li")).to_have_count(0)
         await routine.click()

@@ -150,7 +150,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         return f"the primary {first.key} replicates from {first.sources[0]}", _SEE_BLOCKERS
     if first.sources:
         promote = f"`primacy failover {view.name}` promotes one"
-        return "every server of the cluster is a replica", f"{_SEE_BLOCKERS}; or {promote}"
+        return f"every server of the cluster is a replica, also {first.key}", f"{_SEE_BLOCKERS}; or {promote}"
     if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
         return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
     may_lack = first is not view.primary or any(_may_have_more(server, first) for server in view.in_order())
@@ -320,7 +320,11 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
             accept = durability_command(view.cluster.scope_argument, "semi-sync" if count else "async")
             remedy = f"restore its semi-synchronous settings; if the change is intended: {accept}"
-        yield Seen(primary.key, f"{required} of its replicas should acknowledge each commit, but {cause}", remedy)
+        yield Seen(
+            primary.key,
+            f"{required} of the replicas of {primary.key} should acknowledge each commit, but {cause}",
+            remedy,
+        )
 
 
 def impaired(view: ClusterView) -> Iterator[Seen]:

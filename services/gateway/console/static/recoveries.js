@@ -65,14 +65,14 @@ export function recoveriesView() {
     showsRoutine = !showsRoutine;
     update();
   };
-  const routine = routineCount > 0 && h('div', { class: 'actions' }, h('button', { type: 'button', class: 'chip', 'aria-pressed': String(showsRoutine), onclick: toggle }, `Durability settings: ${routineCount}`));
+  const routine = routineCount > 0 && h('div', { class: 'actions' }, h('button', { type: 'button', class: 'chip', 'aria-pressed': String(showsRoutine), onclick: toggle }, `Show durability settings (${routineCount})`));
   return [
     h('div', { class: 'toolbar' }, h('h1', null, 'Recoveries'), routine),
     heldBack(),
     [...days].map(([day, entries]) => h('section', { key: day }, h('h2', null, day), h('ul', { class: 'line' }, entries.map(([, line]) => line())))),
     found.length > shownCount && h('button', { type: 'button', onclick: more }, 'Show older ones'),
     !found.length && !routineCount && h('p', { class: 'empty' }, fleet.caller ? 'There was no recovery yet.' : 'Connecting …'),
-    since && h('p', { class: 'quiet' }, `What was held back before ${dayText(since)}, ${timeText(since)} is not listed: the leading node started then.`),
+    since > 0 && h('p', { class: 'quiet' }, `What was held back before ${dayText(since)}, ${timeText(since)} is not listed: the leading node started then.`),
   ];
 }
 

@@ -43,7 +43,7 @@ def _rivalry(rival: Member, primary: Member) -> str:
     how = "was promoted by hand" if rival.takes_writes else "may have been promoted"
     beside = f", and the primary {primary.key} takes writes too" if rival.takes_writes and primary.takes_writes else ""
     has, lacks = _amount(rival.compared_with(primary)), _amount(primary.compared_with(rival))
-    return f"{rival.key} {how}{beside}: {rival.key} has {has} that {primary.key} lacks, and lacks {lacks}"
+    return f"{rival.key} {how}{beside} ({rival.key} has {has} that {primary.key} lacks, and lacks {lacks})"
 
 
 def _adoption(member: Member, primary: Member) -> str:
