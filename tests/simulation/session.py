@@ -361,6 +361,9 @@ class ModelSession(port.Session):
     def wrote_since_start(self) -> bool | None:
         return self._look(lambda server: server.has_written)
 
+    def was_shut_down(self, server: Instance) -> bool | None:
+        return self._look(lambda modelled: modelled.data.has_stop_after_own())
+
     def end_of_log(self) -> BinlogPosition | None:
         return self._look(lambda server: server.data.end)
 

@@ -78,8 +78,11 @@ def fence(work: Work[FenceCommand]) -> StepResult:
     if not work.command.urgent and not work.instance.stalled:
         note_privileged_clients(work)
     result = _make_read_only(work)
-    if not isinstance(result, FenceResult) or result.reading is None or not work.session.dialect.mariadb:
+    if not isinstance(result, FenceResult) or result.reading is None:
         return result
+    if not work.session.dialect.mariadb:
+        is_relevant = result.wrote is False and not work.command.urgent
+        return replace(result, was_shut_down=work.session.was_shut_down(result.reading)) if is_relevant else result
     if work.command.urgent or not result.reading.replicating or work.instance.overrides_fence:
         return _judged(work, result)
     try:

@@ -567,6 +567,10 @@ class Session(ABC):
         """Return whether this process has logged transactions of its own; None = not reported."""
 
     @abstractmethod
+    def was_shut_down(self, server: Instance) -> bool | None:
+        """MySQL: return whether it was shut down normally after its last own transaction; None = not known."""
+
+    @abstractmethod
     def end_of_log(self) -> BinlogPosition | None:
         """Return the end of its binary log; None: it has none."""
 

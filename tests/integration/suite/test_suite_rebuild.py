@@ -219,6 +219,8 @@ async def add_unacknowledged_row(server: LabInstance, source: str) -> None:
         server.listen_port = unused.getsockname()[1]
     await server.start(f"--loose-rpl-semi-sync-{source}-enabled=OFF")
     await insert(server, 4711)
+    if server.flavor is Flavor.MYSQL:  # Its normal shutdown acknowledges waiting commits.
+        server.kill()
     await server.shutdown()
     server.listen_port = port
 

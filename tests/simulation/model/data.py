@@ -122,6 +122,7 @@ class LogFile(NamedTuple):
 
     number: int
     start: int
+    ends_with_stop: bool = False
 
     @property
     def name(self) -> str:
@@ -223,6 +224,18 @@ class Data:
 
     def rotate(self) -> None:
         self.files.append(LogFile(self.files[-1].number + 1 if self.files else 1, len(self.history)))
+
+    def log_stop(self) -> None:
+        self.files[-1] = self.files[-1]._replace(ends_with_stop=True)
+
+    def has_stop_after_own(self) -> bool | None:
+        """Return whether a normal shutdown follows its last own transaction; None: no file has that transaction."""
+        for file in reversed(self.files):
+            if file.ends_with_stop:
+                return True
+            if any(transaction.server_uuid == self.server_uuid for transaction in self.history[file.start :]):
+                return False
+        return None
 
     def purge(self) -> None:
         """Start a new file, and delete all others."""

@@ -214,6 +214,8 @@ class Server:
             self.variables.source_enabled = False
             self.world.changed()
         await asyncio.sleep(0.01)
+        if self.running and self.is_shutting_down:
+            self.data.log_stop()
         self.kill()
 
     def lose_power(self) -> None:

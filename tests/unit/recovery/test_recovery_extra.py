@@ -24,8 +24,8 @@ SAME = FormerPrimaryHistory(NOW, NOW - timedelta(hours=5), wrote_since_start=Tru
 """The process that was the primary: it hung and woke up."""
 
 
-def anew(wrote: bool | None, uptime: timedelta = timedelta(minutes=1)) -> FormerPrimaryHistory:
-    return FormerPrimaryHistory(NOW, NOW - uptime, wrote)
+def anew(wrote: bool | None, *, was_shut_down: bool | None = False) -> FormerPrimaryHistory:
+    return FormerPrimaryHistory(NOW, NOW - timedelta(minutes=1), wrote, was_shut_down)
 
 
 NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
@@ -34,6 +34,8 @@ ALL = str(EXTRA)
 CASES = [
     pytest.param(replace(BOUND, process_ended=False), anew(False), ("", ALL, ""), id="cut off, then shut down"),
     pytest.param(BOUND, anew(False), (NEVER, POSSIBLY, ""), id="started anew, wrote nothing"),
+    pytest.param(BOUND, anew(False, was_shut_down=True), ("", ALL, ""), id="shut down before the failover"),
+    pytest.param(BOUND, anew(False, was_shut_down=None), ("", POSSIBLY, NEVER), id="not known to have crashed"),
     pytest.param(BOUND, anew(True), ("", ALL, ""), id="started anew and took writes"),
     pytest.param(BOUND, anew(None), ("", POSSIBLY, NEVER), id="started anew, writes not known"),
     pytest.param(replace(BOUND, process_ended=False), SAME, (NEVER, POSSIBLY, ""), id="fenced before its timeout"),

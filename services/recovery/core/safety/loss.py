@@ -312,7 +312,9 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
     extra = recovery.extra
     if extra is None or not is_same_classification(extra, only_there):
-        history = FormerPrimaryHistory(former.reading.last_checked_time, start_time(former), fence.wrote)
+        history = FormerPrimaryHistory(
+            former.reading.last_checked_time, start_time(former), fence.wrote, fence.was_shut_down
+        )
         extra = classify_errant(only_there, acknowledged, history)
     return Loss(state, str(only_there), proof, acknowledged=acknowledged), extra
 
@@ -379,11 +381,13 @@ class FormerPrimaryHistory:
     Attributes:
         start_time: When the process that was fenced had started; None = not read.
         wrote_since_start: That process has written transactions of its own to its binary log; None = not known.
+        was_shut_down: MySQL was shut down normally after its last own transaction; None = not known.
     """
 
     fenced_time: datetime | None
     start_time: datetime | None
     wrote_since_start: bool | None
+    was_shut_down: bool | None = None
 
 
 def classify_errant(
@@ -452,13 +456,19 @@ def _why_bound_ends(
     ended = history.start_time if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and ended >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
-    if has_restarted and mysql and not acknowledged.process_ended:
-        return "it ended after the failover, and a normal shutdown of MySQL acknowledges waiting commits", True
-    if not has_restarted or history.wrote_since_start is False:
+    if not has_restarted:
         return "", False
+    if mysql and not acknowledged.process_ended:  # A shutdown that hangs on its network and is killed leaves no trace.
+        return "it ended after the failover, and a normal shutdown of MySQL acknowledges waiting commits", True
     if history.wrote_since_start:
         return "it restarted, and was writable afterwards", True
-    return "it is not known whether it was writable after its restart", False
+    if history.wrote_since_start is None:
+        return "it is not known whether it was writable after its restart", False
+    if mysql and history.was_shut_down:
+        return "it was shut down normally, at which MySQL acknowledges waiting commits", True
+    if mysql and history.was_shut_down is None:
+        return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
+    return "", False
 
 
 def _parse_like(like: GtidSet, text: str) -> GtidSet | None:

@@ -87,12 +87,14 @@ class FenceResult(StepResult):
 
     Attributes:
         wrote: The server has written transactions of its own to its binary log since its start; None = not known.
+        was_shut_down: MySQL was shut down normally after its last own transaction; None = not known.
         still_written: Accounts with more privileges can still write there.
         refused: The server is alive, and has refused the connection or a statement.
         locked_out: It is not read-only, because it cannot commit; but its clients are disconnected and locked out.
     """
 
     wrote: bool | None = None
+    was_shut_down: bool | None = None
     still_written: bool = False
     refused: bool = False
     locked_out: bool = False

@@ -42,6 +42,7 @@ class MysqlSession(SqlSession):
     read_details = queries.read_details
     refusing_variables = queries.refusing_variables
     wrote_since_start = queries.wrote_since_start
+    was_shut_down = queries.was_shut_down
     end_of_log = queries.end_of_log
     changes_data = queries.changes_data
     next_gtid = queries.next_gtid

@@ -39,6 +39,7 @@ from services.recovery.execute.session import (
 from services.recovery.health.accounts import select_replication_users
 from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
+from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
@@ -629,6 +630,51 @@ def wrote_since_start(session: SqlSession) -> bool | None:
     counted = session.query(_BINLOG_CACHES)[0]
     counts = [int(row["Value"]) for row in counted if row["Variable_name"].lower() in _CACHE_COUNTERS]
     return any(counts) if len(counts) == len(_CACHE_COUNTERS) else None
+
+
+_MOST_FILES: Final = 10
+"""Each start and each rotation adds a file, and each file takes up to three round trips."""
+_STOP_EVENT_BYTES: Final = (23, 19)
+"""With a checksum, and without one."""
+_ENCRYPTION_HEADER_BYTES: Final = 512
+"""They count in the size of a file, but not in its positions."""
+_NO_EVENT_THERE: Final = 1220
+
+
+def was_shut_down(session: SqlSession, server: Instance) -> bool | None:
+    """Return whether a MySQL server was shut down normally after its last own transaction; None = not known.
+
+    A normal shutdown ends the binary log with a `Stop` event, and a crash does not.
+    """
+    own = MysqlGtidSet.parse(server.executed_gtid_set).only_uuids([server.server_uuid])
+    try:
+        files = session.query("SHOW BINARY LOGS")[0] if own else ()
+        for file in reversed(files[-_MOST_FILES:]):
+            if file is not files[-1] and _ends_with_stop(session, file):
+                return True
+            head = session.query(f"SHOW BINLOG EVENTS IN {literal(str(file['Log_name']))} LIMIT 3")[0]
+            if (earlier := listed_earlier_gtids(head)) is not None and own - MysqlGtidSet.parse(earlier):
+                return False
+    except InvalidResponse:
+        raise
+    except (PrivilegeMissing, StatementFailed):
+        pass
+    return None
+
+
+def _ends_with_stop(session: SqlSession, file: Row) -> bool:
+    """Read only where that event would begin: a scan of a whole file takes longer than a fence may."""
+    end = int(file["File_size"]) - (_ENCRYPTION_HEADER_BYTES if file.get("Encrypted") == "Yes" else 0)
+    for size in _STOP_EVENT_BYTES:
+        try:
+            events = session.query(f"SHOW BINLOG EVENTS IN {literal(str(file['Log_name']))} FROM {end - size:d}")[0]
+        except StatementFailed as error:
+            if error.number != _NO_EVENT_THERE:
+                raise
+        else:
+            if any(event["Event_type"] == "Stop" for event in events):
+                return True
+    return False
 
 
 def refusing_variables(session: SqlSession) -> list[str]:
