@@ -16,6 +16,7 @@ from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import NOTICE_S, REACTION_S, Truth
 from tests.simulation.cluster import Cluster, Write
 from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.session import Account
 
 _HEALING_S: Final = 60.0
 """The hold after a failover can end by itself after this time, if nothing was lost."""
@@ -56,6 +57,8 @@ class Gates:
         self._attempts: dict[Server, _Attempts] = {}
         self._served: dict[Server, tuple[int, float]] = {}
         """When each server was last in service, and in which process."""
+        self._completes: dict[str, bool] = {}
+        """Whether each recovery, at its first operation, had an earlier promotion to complete."""
         self._hands_off_s = 0.0
 
     def observe(self, cluster: Cluster) -> None:
@@ -86,6 +89,7 @@ class Gates:
 
     def before_operation(self, cluster: Cluster, server: Server, recovery: Recovery) -> None:
         truth, name = self._truth, recovery.kind.value
+        self._completes.setdefault(recovery.recovery_id, _completes_promotion(cluster, recovery))
         others = (other for other in truth.clusters if other is not cluster and other.cluster_id == recovery.cluster_id)
         if cluster.cluster_id and (other := next(others, None)) is not None:
             evidence = f"a {name} of {other.name} changes {server}, a member of {cluster.name}"
@@ -161,6 +165,8 @@ class Gates:
         truth, old, age_s = self._truth, cluster.published, self._truth.age_s(recovery)
         if old is not cluster.rightful or cluster.lacking_on(old) or old.has_lost_data or old in cluster.strays:
             return
+        if self._completes[recovery.recovery_id]:  # The need was judged at that promotion.
+            return
         # After a downtime, primacy must probe again. Otherwise a crash is a reason until a probe shows the restart.
         notice_s = 0.05 if old.start_s <= self._hands_off_s else NOTICE_S
         if truth.watch.duration_s(("in service", old)) > age_s + notice_s:
@@ -175,6 +181,15 @@ class Gates:
             truth.tally.violate(
                 Violation.NEEDLESS_FAILOVER, f"{old} is replaced after a failure of only {silent_s:.1f} s"
             )
+
+
+def _completes_promotion(cluster: Cluster, recovery: Recovery) -> bool:
+    """Return whether primacy has already made the requested successor writable, and the primary takes no writes."""
+    old = cluster.published
+    successor = next((member for member in cluster.members if member.key == recovery.requested_successor), None)
+    if old is None or successor is None or old.admits(Account.APPLICATION):
+        return False
+    return successor.origin is Origin.PRIMACY and successor.admits(Account.APPLICATION)
 
 
 def is_automatic_failover(recovery: Recovery) -> bool:
