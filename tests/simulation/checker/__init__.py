@@ -175,7 +175,8 @@ class Checker:
         cluster = self.cluster_of(server)
         if self._switches_primary(command, server):
             self.orders.before_switch_of_primary(closes=command.values["value"] == "on")
-        if command.name == "acknowledge" and command.values["rewind"] and server is cluster.published:
+        keeps_primary = {"acknowledge": "rewind", "adopt": "accept_loss"}.get(command.name)
+        if keeps_primary is not None and command.values[keeps_primary] and server is cluster.published:
             cluster.accept(cluster.writes.keys() - server.data.rows)
         elif command.name in ("relocate", "replication reset", "replication stop", "read-only"):
             cluster.touched.add(server)
@@ -187,6 +188,10 @@ class Checker:
         cluster = self.cluster_of(server)
         if self._switches_primary(command, server):
             self.orders.after_switch_of_primary(closes=command.values["value"] == "on")
+        elif command.name == "adopt" and self.orders.accepted_successor and server is cluster.published:
+            self.orders.accepted_successor = ""  # No publication has used it up: the operator has kept the primary.
+            cluster.accept(cluster.writes.keys() - server.data.rows)
+            cluster.promote(server)
         elif command.name == "forget":
             cluster.forgotten |= {server} if server.is_gone else set()
             cluster.accept(

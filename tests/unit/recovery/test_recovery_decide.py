@@ -493,6 +493,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "forked primary stays": (
         (UP, A), {"record": recorded(p={"forked": True})}, Row.FORK_STAYS, {"p": Role.PRIMARY, "a": Role.DIVERGED},
     ),
+    "forked primary stays beside a replica that never had what it has lost": (
+        (replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:101", process=PROCESS)), replica("a")),
+        {"record": recorded(p={"forked": True})}, Row.FORK_ACCEPTED, {"p": Role.PRIMARY},
+    ),
     "silent while the primary returns without its tail": (
         (replace(READ_ONLY, rewind=Rewind(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
         {}, Row.SILENT_AT_REWIND, {"a": Role.DIVERGED},

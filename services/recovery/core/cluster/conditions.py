@@ -74,6 +74,11 @@ def primary_stays_forked(_: Member, known: DecisionInput) -> bool:
     return known.primary.record.forked and known.primary.state is State.SAME_PROCESS
 
 
+def may_have_lost_ones(member: Member, known: DecisionInput) -> bool:
+    """It is not known to lack every GTID that the primary has lost."""
+    return not evidence.lacks_all_lost(member, known)
+
+
 def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
     """The primary has lost transactions in its restart, and neither a rival nor a replica stops its reopening."""
     primary = known.primary

@@ -60,7 +60,7 @@ def mark_forked(member: Member) -> MemberRecord:
 
 
 def accept_fork(member: Member) -> MemberRecord:
-    """Its data is now that of the cluster, so it is no longer forked; all other members are."""
+    """Its data is now that of the cluster, so it is no longer forked; the members that may differ are."""
     return replace(member.record, forked=False)
 
 

@@ -107,6 +107,15 @@ def lost_in_restart(known: DecisionInput) -> str:
     return ""
 
 
+def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
+    """Return whether a member that is cut off from the primary has none of the GTIDs that the primary has lost."""
+    primary, reading = known.primary.reading, member.reading
+    if primary is None or primary.rewind is None or reading is None or is_receiving(reading):
+        return False
+    lost, has = parsed(primary.flavor, primary.rewind.gtid_set), received(reading, primary.key)
+    return bool(lost) and has is not None and type(has) is type(lost) and not _common(lost, has)
+
+
 def unreachable_replicas(known: DecisionInput) -> list[Member]:
     """Return the silent replicas that may have what the primary has lost.
 
