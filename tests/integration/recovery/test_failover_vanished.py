@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from services.recovery.core.model.step import RecoveryState
+from services.recovery.core.steps.freeze import freeze_steps
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
+from tests.support.recovery.topologies import P, mariadb_replica
 
 _SYN_SENT = "02"
 NET_TIMEOUT = "--slave-net-timeout=8"
@@ -56,6 +59,30 @@ async def test_replicas_that_are_connecting_to_a_vanished_primary_are_frozen_and
         await eventually(lambda: _has_both(follower), within=10)
     finally:
         node_state.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_undo_of_a_freeze_starts_an_io_thread_that_is_still_stopping(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB, semi_sync=True, options=[NET_TIMEOUT])
+    p, r1 = fleet.primary, fleet["r1"]
+    await fleet.caught_up()
+    p.kill()
+    await eventually(lambda: not p.running, within=10)
+    p.vanish()
+    await eventually(lambda: connecting(p) == 1, within=10)
+    (freeze,) = freeze_steps([mariadb_replica("r1")], P)
+
+    stop = asyncio.create_task(r1.execute(*freeze.statements, timeout_s=30))
+
+    async def has_begun() -> bool:
+        return stop.done() or any(row["Info"] in freeze.statements for row in await r1.query("SHOW PROCESSLIST"))
+
+    await eventually(has_begun, within=10)
+    await r1.execute(*freeze.undo_statements, timeout_s=30)
+    await stop
+
+    (channel,) = await r1.query("SHOW ALL SLAVES STATUS")
+    assert channel["Slave_IO_Running"] != "No"
 
 
 async def _has_both(replica: LabInstance) -> bool:

@@ -76,6 +76,11 @@ class Channel:
         return self.io_state is self.sql_state is ThreadState.OFF
 
     @property
+    def is_stopping(self) -> bool:
+        """Whether the receiver was told to stop, and is still shown as running."""
+        return self._receiver is None and self.io_state is not ThreadState.OFF
+
+    @property
     def replicates(self) -> bool:
         return self.io_state is self.sql_state is ThreadState.ON
 

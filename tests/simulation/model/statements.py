@@ -158,6 +158,8 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
         case _ if info is None:
             raise StatementFailed(str(server.key), _NOT_CONFIGURED, "The server is not configured as replica")
         case op.StartReplica(threads=threads):
+            if name is not None or not server.release.mariadb:  # `START ALL SLAVES` waits for no stop.
+                await server.world.until(lambda: not channel.is_stopping)
             channel.start(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
         case op.SetPassword():
             _change_options(server, info, channel.io_state)

@@ -41,8 +41,8 @@ ON, OFF = ThreadState.ON, ThreadState.OFF
         pytest.param(replica("a"), ("START REPLICA IO_THREAD",), id="received"),
         pytest.param(replica("a", io_state=OFF), (), id="received nothing"),
         pytest.param(replica("a", sql_state=OFF), ("START REPLICA IO_THREAD",), id="its applier stood still"),
-        pytest.param(mariadb_replica("a"), ("START ALL SLAVES IO_THREAD",), id="MariaDB"),
-        pytest.param(mariadb_replica("a", sql_state=OFF), ("START ALL SLAVES IO_THREAD",), id="MariaDB, applier stood"),
+        pytest.param(mariadb_replica("a"), ("START SLAVE '' IO_THREAD",), id="MariaDB"),
+        pytest.param(mariadb_replica("a", sql_state=OFF), ("START SLAVE '' IO_THREAD",), id="MariaDB, applier stood"),
         pytest.param(mariadb_replica("a", io_state=OFF, sql_state=OFF), (), id="MariaDB stood still"),
     ],
 )

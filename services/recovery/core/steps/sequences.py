@@ -56,8 +56,13 @@ def stop_receiving(instance: Instance, source: InstanceKey) -> Operations:
     """Return the operations that stop a replica from receiving; its relay log is kept, and applied if possible.
 
     The applier must keep running: with GTID, MariaDB deletes the relay log when a thread starts while both are stopped.
+
+    On MariaDB the channel is always named, for the undo: `START SLAVE` waits for a thread that is still stopping,
+    whereas `START ALL SLAVES` skips it as running.
     """
-    return (StopReplica(Threads.IO, channel_name_from(instance, source)),)
+    is_named = dialect_of(instance).mariadb or len(instance.channels) > 1
+    names = (channel.name for channel in instance.channels if is_named and channel.source == source)
+    return (StopReplica(Threads.IO, next(names, None)),)
 
 
 def stop_applying(instance: Instance, source: InstanceKey) -> StopReplica:
