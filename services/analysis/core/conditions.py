@@ -104,6 +104,9 @@ def _closed(view: ClusterView) -> Iterator[Gap]:
 
 
 def _open(view: ClusterView) -> Iterator[Gap]:
+    published = view.recorded_primary  # Routers send writes only there. A group has no fixed primary.
+    if view.writers and published is not None and published.group is None and published not in view.writers:
+        yield Gap(published.key, "it is the published primary, and accepts no writes", is_critical=True)
     for writer in view.writers:
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")

@@ -12,6 +12,7 @@ from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Downtime, Instance, Rewind, UnreadEndpoint
+from services.shared.topology.role import Role
 from services.shared.topology.server import (
     CommitWait,
     Flavor,
@@ -140,6 +141,12 @@ def test_co_primaries_are_healthy(analyst: Analyst) -> None:
     second = replace(replica(0, 7, 7), co_primary=True)
     first = replace(primary(0, 7), co_primary=True, channels=replica(0, 7, 7, source=second.key).channels)
     assert not untrue(analyst, 0, first, second)
+
+
+def test_writable_co_primary_does_not_stand_in_for_the_published_primary(analyst: Analyst) -> None:
+    second = replace(replica(0, 7, 7), co_primary=True, read_only=False)
+    first = replace(primary(0, 7), co_primary=True, channels=replica(0, 7, 7, source=second.key).channels)
+    assert "writable" in untrue(analyst, 0, replace(first, read_only=True, role=Role.PRIMARY), second)
 
 
 def test_silent_discovery_proves_nothing(analyst: Analyst) -> None:
