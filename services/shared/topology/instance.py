@@ -250,8 +250,9 @@ class Instance(Value, frozen=True):
 
     @property
     def is_partly_fenced(self) -> bool:
-        """MariaDB: whether a fence has made new sessions read-only, but has not got as far as `read_only`."""
-        return self.flavor is Flavor.MARIADB and bool(self.tx_read_only) and self.read_only is False
+        """Whether it lacks `read_only`, but has what a fence sets first: `offline_mode`, on MariaDB `tx_read_only`."""
+        is_offline = self.settings is not None and self.settings.offline_mode
+        return self.read_only is False and bool(self.tx_read_only if self.flavor is Flavor.MARIADB else is_offline)
 
     @property
     def overrides_fence(self) -> bool:

@@ -22,7 +22,13 @@ from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.role import Role
-from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState, MariadbGtidState
+from services.shared.topology.server import (
+    GroupMemberRole,
+    GroupMemberState,
+    GroupState,
+    MariadbGtidState,
+    ServerSettings,
+)
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node
 from tests.support.recovery.topologies import (
@@ -479,6 +485,14 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "the same, beside a silent candidate": (
         (DEMOTED, replace(A, reading=UNREADABLE)), {"record": recorded(Role.CLAIMED, p={"owes_writes": True})},
         Row.CONTESTED, {},
+    ),
+    "the same, beside a writable candidate that still has its channel": (
+        (DEMOTED, replace(A, read_only=False, super_read_only=False)),
+        {"record": recorded(Role.CLAIMED, p={"owes_writes": True})}, Row.ADOPT, RecoveryKind.DEAD_PRIMARY,
+    ),
+    "a fence has begun after its rollback": (
+        (replace(UP, settings=ServerSettings(offline_mode=True)), A), {"record": OWED},
+        Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY,
     ),
     "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.REPORTED, {}),
     "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.CANNOT_REJOIN, RecoveryKind.REBUILD),

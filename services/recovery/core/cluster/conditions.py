@@ -91,12 +91,18 @@ def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
 # Promotions by others.
 
 
-def is_promoted(member: Member, _: DecisionInput) -> bool:
-    """It is writable and receives nothing, and either has no channel or was read-only in this process."""
+def is_promoted(member: Member, known: DecisionInput) -> bool:
+    """It is writable, and has no channel, or was read-only in this process and is no longer fed by a source.
+
+    A promotion removes the channel last. Until then it is connected, but to a primary whose writes are blocked.
+    """
     reading = member.reading
-    if reading is None or not reading.writable or is_receiving(reading):
+    if reading is None or not reading.writable:
         return False
-    return member.state is State.SAME_PROCESS or not reading.channels_in_use
+    if member.state is not State.SAME_PROCESS:
+        return not (is_receiving(reading) or reading.channels_in_use)
+    is_unfinished = member.role is Role.CLAIMED and known.primary.record.owes_writes
+    return is_unfinished or not is_receiving(reading)
 
 
 def may_have_branched(member: Member, known: DecisionInput) -> bool:

@@ -198,6 +198,11 @@ class Situation:
         return instance_of(self.snapshot, self.failed)
 
     @property
+    def claimed(self) -> InstanceKey | None:
+        """The promoted member that the decision has chosen to adopt; no other automatic failover has a target."""
+        return self.target if self.automatic and self.kind.counts_as_promotion else None
+
+    @property
     def is_forced(self) -> bool:
         """Whether an operator has declared the primary failed."""
         return self.kind in _FORCED

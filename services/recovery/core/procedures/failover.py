@@ -353,14 +353,16 @@ def plan_adoption(situation: Situation) -> Plan | None:
     """
     primary = situation.primary
     # A source of the primary is its co-primary, unless it is claimed: a switchover configures that channel in advance.
-    co_primaries = set(primary.sources) - ({situation.target} if situation.automatic else set())
+    co_primaries = set(primary.sources) - {situation.claimed}
     writers = [
         server
         for server in situation.servers
         if server.writable and server.key not in (primary.key, *co_primaries, *situation.excluded)
         if server.key not in situation.cluster.replaced or server.key == situation.target
         if server.sources in ((), (primary.key,))
-        and (situation.acts_as_primary(server) or isinstance(own_transactions(server, primary), Has))
+        if server.key == situation.claimed
+        or situation.acts_as_primary(server)
+        or isinstance(own_transactions(server, primary), Has)
     ]
     if len(writers) != 1 or situation.target not in (None, writers[0].key):
         return None

@@ -92,8 +92,10 @@ def take_choice(run: Run, plan: Plan) -> None:
 def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
-    # The other server of a pair keeps its channel, over which it would receive the rows of a fork.
-    predecessor = replace(old_primary, channels=()) if run.cluster.is_forked(old_primary) else old_primary
+    # The other server of a pair keeps its channel, but not to receive the rows of a fork. The channel that an
+    # unfinished switchover has given to the old primary makes no pair.
+    is_adopted = successor.key == run.situation().claimed and successor.server_uuid != run.cluster.partner
+    predecessor = replace(old_primary, channels=()) if is_adopted or run.cluster.is_forked(old_primary) else old_primary
     promote = keeping_closed(promote_step(successor, predecessor, run.recovery.interim), run.cluster)
     promote = _with_events(promote, successor, old_primary, run.situation())
     protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))

@@ -24,6 +24,7 @@ from services.recovery.core.steps.operations import (
     InjectEmpty,
     Kill,
     PurgeBinaryLogs,
+    SetOfflineMode,
     SetReadOnly,
     WaitForClients,
     dialect_of,
@@ -207,9 +208,10 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
     if not wanted:
         _check_only_writer(context, instance)
     first = () if wanted else before_writes(_situation(context, instance), instance)
+    last = (SetOfflineMode(False),) if not wanted and instance.is_partly_fenced and not dialect.mariadb else ()
     purpose = "make it read-only" if wanted else "make it writable"
     # The intent stays if the statement fails, and the decision then completes it.
-    step = change_step(instance, purpose, *first, SetReadOnly(wanted), reversible=not sets_intent)
+    step = change_step(instance, purpose, *first, SetReadOnly(wanted), *last, reversible=not sets_intent)
     plan = context.plan((step,), notes=_notes(context, instance, sets_intent=sets_intent))
     return replace(plan, closes_writes=wanted) if sets_intent else plan
 
