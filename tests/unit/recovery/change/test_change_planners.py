@@ -14,7 +14,7 @@ from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.steps.operations import ExpectSource
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
-from services.shared.topology.server import SemiSync
+from services.shared.topology.server import SemiSync, ServerSettings
 from tests.support.recovery.topologies import (
     READ,
     UNREADABLE,
@@ -171,6 +171,11 @@ STATEMENTS = [
         planned(K.SET_READ_ONLY, replace(ALIVE, read_only=True), running(), of="p", read_only=False),
         ["SET GLOBAL read_only = OFF"],
         id="writable",
+    ),
+    pytest.param(
+        planned(K.SET_READ_ONLY, replace(ALIVE, settings=ServerSettings(offline_mode=True)), of="p", read_only=False),
+        ["SET GLOBAL read_only = OFF", "SET GLOBAL offline_mode = OFF"],
+        id="writable after half a fence",
     ),
     pytest.param(
         planned(
