@@ -23,7 +23,7 @@ from typing import Final
 from services.ctl.app import load_commands
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
-from tests.faults.plan import Action, Agents
+from tests.faults.plan import Action, Agents, Policy
 from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Family, Scenario, draw
@@ -41,6 +41,13 @@ def _has(scenario: Scenario, *actions: Action) -> bool:
 
 def _starts_writable(scenario: Scenario) -> bool:
     return scenario.layout.option_file is not OptionFile.ALL_READ_ONLY
+
+
+def _promotes_former_primary(scenario: Scenario) -> bool:
+    """Return whether a pair completes a switchover before its promotion by hand, which no failover can precede."""
+    is_pair = scenario.layout.topology.count("@") == 2
+    is_refused = scenario.policy is Policy.FENCE and scenario.agents is Agents.NONE
+    return is_pair and is_refused and _has(scenario, Action.SWITCHOVER) and scenario.events[1].pause_s > 2
 
 
 def _is_mariadb(scenario: Scenario) -> bool:
@@ -185,8 +192,8 @@ _FORMER: Final = (
         f"{_CORE}.cluster.effects:fence",
         "yield ",
         "if row is not Row.BESIDE_RIVAL:\n        yield ",
-        Family.PROMOTION_BY_HAND,
-        _starts_writable,
+        Family.ANY,  # While the nodes run, they adopt the promoted server before the primary restarts.
+        lambda scenario: _starts_writable(scenario) and scenario.events[0].fault.action is Action.PROMOTE_WITHOUT_NODES,
     ),
     Mutant(
         "port-opens-at-read-only",
@@ -209,7 +216,7 @@ _FORMER: Final = (
         "WRITERS",
         "(Rule(Row.FENCE_BYPASSED, OTHERS, RESPONDS, [it.takes_writes, it.was_primary], do.fence), *WRITERS)",
         Family.PROMOTION_BY_HAND,
-        lambda scenario: _has(scenario, Action.SWITCHOVER),
+        _promotes_former_primary,
     ),
     Mutant(
         "failed-fence-not-repeated",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -13,7 +14,7 @@ from services.recovery.core.model.step import StepKind
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Downtime, PromotionRule
-from services.shared.topology.server import GreyState, WriteProbeState
+from services.shared.topology.server import GreyState, MariadbGtidState, WriteProbeState
 from tests.support.recovery.topologies import (
     ACKER,
     NOW,
@@ -25,6 +26,8 @@ from tests.support.recovery.topologies import (
     gtids,
     hosts,
     key,
+    mariadb_primary,
+    mariadb_replica,
     names,
     planned,
     primary,
@@ -54,6 +57,13 @@ EQUALS = [
 def test_who_comes_first_of_those_that_received_as_much(a: dict[str, Any], b: dict[str, Any], chosen: str) -> None:
     for pair in itertools.permutations((replica("a", **a), replica("b", **b))):
         assert planned(primary(), *pair).successor == key(chosen)
+
+
+def test_errant_transaction_that_a_mariadb_position_hides_breaks_a_tie() -> None:
+    state = MariadbGtidState("0-1-100", "0-2-50,0-1-100")
+    errant = mariadb_replica("a", mariadb_gtid_state=state)
+    failed = mariadb_primary(mariadb_gtid_state=MariadbGtidState("", "0-2-10,0-1-100"))
+    assert planned(failed, replace(errant, server_id=2), mariadb_replica("b")).successor == key("b")
 
 
 def filtered(*databases: str) -> ChannelSettings:

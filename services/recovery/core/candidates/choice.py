@@ -189,7 +189,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
             replica.version_numbers,
             binlog_format_rank(replica),
             not is_same_site(replica.data_center, failed.data_center),
-            bool(holding.errant if holding is not None else replica.errant_gtid_set),
+            replica_set.has_errant(replica),
             replica.promotion_rule.value,
             replica.downtime is not None,
             backlog(replica, failed.key),

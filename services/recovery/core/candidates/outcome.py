@@ -49,7 +49,7 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
-from services.shared.mysql.extra_transactions import Has
+from services.shared.mysql.extra_transactions import Has, logged_alone
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
@@ -176,6 +176,14 @@ class ReplicaSet:
             return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
         others = (received_position(other, self.failed.key) for other in self.reachable)
         return sum(1 for other in others if other is not None and other.follows(mine))
+
+    def has_errant(self, replica: Instance) -> bool:
+        """Return whether a replica has errant transactions, also if its MariaDB position has passed them."""
+        if (holding := self.holdings.get(replica.key)) is None:
+            return bool(replica.errant_gtid_set)
+        if holding.errant or replica.mariadb_gtid_state is None:
+            return bool(holding.errant)
+        return bool(logged_alone(replica, [self.failed, *(other for other in self.reachable if other is not replica)]))
 
     def is_slow(self, replica: Instance) -> bool:
         """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
