@@ -12,16 +12,9 @@ from primacy.discovery.v1 import discovery_pb2
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.changelog import FindingChange
 from services.analysis.core.checks.model import Account, ClusterReading, PreflightReading
-from services.analysis.core.description import Explanation, is_pending, remedy, severity_of, way_out
+from services.analysis.core.description import Explanation, advice_for, is_pending, severity_of
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import (
-    AnyKind,
-    Emergency,
-    FindingKind,
-    Notice,
-    RecoveryClass,
-    Severity,
-)
+from services.analysis.core.kinds import AnyKind, Emergency, FindingKind, Notice, RecoveryClass, Severity
 from services.analysis.core.model import (
     Finding,
     FindingChanges,
@@ -35,6 +28,7 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.analysis.core.view import ClusterContext, ClusterView
+from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, USERS
 from services.shared.registry.observers import Observer, ObserverStanding
@@ -147,7 +141,8 @@ def _notice_to_proto(notice: Notice) -> pb.Finding:
         instance=str(notice.instance),
         kind=kind_to_proto(notice.kind),
         description=notice.seen,
-        remedy=notice.remedy,
+        advice=advice_to_proto(notice.advice),
+        channel=notice.channel,
         gtid_set=notice.gtid_set,
         downtimed=notice.downtimed,
         skippable=notice.downtimed,
@@ -182,8 +177,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         observers=[_observer_to_proto(observer) for observer in finding.observation.observers],
         observers_waiting=finding.observation.waiting,
         recent_change_count=finding.recent_changes,
-        way_out=way_out(finding.kind, finding.instance),
-        remedy=remedy(finding.kind, finding.instance),
+        advice=advice_to_proto(advice_for(finding.kind, finding.instance)),
     )
 
 

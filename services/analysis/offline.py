@@ -33,7 +33,7 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.description import way_out
+from services.analysis.core.description import advice_for
 from services.analysis.core.kinds import FindingKind, Notice, code_of
 from services.analysis.core.model import AnalysisLimits, Finding, InstanceMemory
 from services.analysis.core.registry import limits_with_policy
@@ -266,17 +266,18 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _advice_as_text(advice: Notice) -> str:
-    return f"{advice.instance} (cluster {advice.cluster_id}): {advice.kind.value}\n  {advice.seen}; {advice.remedy}"
+def _advice_as_text(notice: Notice) -> str:
+    text = "; ".join(filter(None, (notice.seen, notice.advice.text)))
+    return f"{notice.instance} (cluster {notice.cluster_id}): {notice.kind.value}\n  {text}"
 
 
-def _advice_as_json(advice: Notice) -> str:
+def _advice_as_json(notice: Notice) -> str:
     fields = {
-        "instance": str(advice.instance),
-        "advice": advice.kind.name,
-        "description": f"{advice.kind.value}: {advice.seen}",
-        "remedy": advice.remedy,
-        "cluster_id": advice.cluster_id,
+        "instance": str(notice.instance),
+        "advice": notice.kind.name,
+        "description": f"{notice.kind.value}: {notice.seen}",
+        "remedy": notice.advice.text,
+        "cluster_id": notice.cluster_id,
     }
     return json.dumps(fields, ensure_ascii=False)
 
@@ -306,7 +307,7 @@ def _as_json(finding: Finding) -> str:
         "instance_type": finding.instance_type.value,
         "recovery": recovery.name if recovery is not None else "",
         "registered": finding.kind.consequence.registered,
-        "way_out": way_out(finding.kind, finding.instance),
+        "way_out": advice_for(finding.kind, finding.instance).text,
         "emergencies": [action.name for action in finding.kind.consequence.emergency],
         "downtimed": finding.downtimed,
         "replicas_downtimed": finding.replicas_downtimed,

@@ -213,6 +213,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             settings.apply_timeout,
             SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, routers),
             agents,
+            bool(settings.mysql_replication_user or settings.mysql_replication_credentials_query),
         )
         app = RecoveryApp(node)
         durability = app.durability_keeper(partial(consensus.set_durability_state, settings.node))

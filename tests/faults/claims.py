@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import enum
 import math
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+
+from primacy.advice.v1.advice_pb2 import Advice
 
 from tests.support.sites.application import Write
-
-_COMMAND: Final = re.compile(
-    r"primacy ((?:rejoin|recover|failover|switchover|rebuild|read-only|replication (?:start|repoint|reattach))"
-    r" [\d.]+:\d+(?: on| off)?)"
-)
 
 
 class Violation(enum.StrEnum):
@@ -133,8 +128,10 @@ def table_differences(primary: frozenset[int], replicas: Mapping[str, frozenset[
     return differences
 
 
-def remedy_commands(remedy: str) -> list[str]:
-    """Return the commands of the first alternative of a remedy; none if it needs any other work of a person."""
-    steps = re.split(r"[;,] then ", re.split(r"[;,] (?!then )", remedy.replace("`", ""))[0])
-    matches = [_COMMAND.fullmatch(step) for step in steps]
-    return [match[1] for match in matches if match] if all(matches) else []
+def remedy_commands(advice: Advice) -> list[str]:
+    """Return the commands of the recommended option; none if it needs any other work, or gives something up."""
+    steps = [step for option in advice.options[:1] if not option.condition for step in option.steps]
+    is_plain = all(
+        step.HasField("request") and not step.request.gives_up and "Export" not in step.request.method for step in steps
+    )
+    return [step.request.command for step in steps] if is_plain else []

@@ -15,21 +15,21 @@ from tests.support.sites.node import Api
 
 async def run_remedies(sites: Sites, checker: Checker) -> bool:
     """Run each remedy that consists of commands once, and check that its finding ends; return whether there was one."""
-    for current in await sites.call(Api.findings):
-        checker.outcome.note(f"finding {finding_text(current)}: {current.remedy}")
+    for current in await sites.call(Api.advised_findings):
+        checker.outcome.note(f"finding {finding_text(current)}: {current.advice.text}")
     attempted: list[list[str]] = []
     while True:
-        findings = [finding for finding in await sites.call(Api.findings) if remedy_commands(finding.remedy)]
-        finding = next((finding for finding in findings if remedy_commands(finding.remedy) not in attempted), None)
+        findings = [finding for finding in await sites.call(Api.advised_findings) if remedy_commands(finding.advice)]
+        finding = next((finding for finding in findings if remedy_commands(finding.advice) not in attempted), None)
         if finding is None:
             return bool(attempted)
-        attempted.append(remedy_commands(finding.remedy))
+        attempted.append(remedy_commands(finding.advice))
         await _run_remedy(sites, checker, finding)
 
 
 async def _run_remedy(sites: Sites, checker: Checker, finding: analysis_pb2.Finding) -> None:
     name = finding_text(finding)
-    for line in remedy_commands(finding.remedy):
+    for line in remedy_commands(finding.advice):
         await checker.check_settles()  # A command is refused while a recovery runs.
         # A recovery may outlast the time limit of a command; the checker waits for it instead.
         is_recovery = not line.startswith(("replication", "read-only"))
@@ -37,8 +37,8 @@ async def _run_remedy(sites: Sites, checker: Checker, finding: analysis_pb2.Find
         checker.outcome.note(f"remedy for {name}: primacy {line}: exit code {result.code} {result.err.strip()}")
 
     async def uncured() -> str:
-        remedies = {finding_text(current): current.remedy for current in await sites.call(Api.findings)}
-        return f"{name} remains after `{finding.remedy}`" if remedies.get(name) == finding.remedy else ""
+        remedies = {finding_text(current): current.advice.text for current in await sites.call(Api.advised_findings)}
+        return f"{name} remains after `{finding.advice.text}`" if remedies.get(name) == finding.advice.text else ""
 
     checker.outcome.checked.add("remedy")
     await checker.forbid(Violation.USELESS_REMEDY, uncured)

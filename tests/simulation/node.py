@@ -42,6 +42,7 @@ from services.shared.topology.reading import ReadingGap
 from tests.simulation.copies import Witness
 from tests.simulation.executor import ModelExecutor
 from tests.simulation.member import Member, new_store
+from tests.simulation.model.rows import REPLICATION_USER
 from tests.simulation.model.world import World
 from tests.simulation.prober import ModelProber
 from tests.simulation.processes import Process
@@ -178,7 +179,10 @@ class Node:
             await service.run()
 
     async def _run_recovery(self, process: Process) -> None:
-        settings = _settings(RecoverySettings, self.site, hook_points=self._installation.hook_points)
+        hook_points = self._installation.hook_points
+        settings = _settings(
+            RecoverySettings, self.site, hook_points=hook_points, mysql_replication_user=REPLICATION_USER
+        )
 
         ports = recovery.RecoveryPorts(
             open_channel=process.open_channel,

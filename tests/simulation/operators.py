@@ -1,9 +1,8 @@
-"""The operator after the faults, who does only what primacy prints. Reading that advice excuses nothing."""
+"""The operator after the faults, who does only what primacy advises. Reading that advice excuses nothing."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
@@ -11,15 +10,28 @@ from typing import Final
 import grpc
 
 from services.ctl.failure import Exit
+from services.shared.advice.advice import (
+    Advice,
+    AdviceStep,
+    ByHand,
+    Option,
+    Request,
+    RunSql,
+    StartServer,
+    StopClients,
+    Upgrade,
+)
+from services.shared.advice.convert import advice_from_proto
 from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation
 from tests.simulation.checker.tally import Check, Help
+from tests.simulation.commands import parse
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.differences import RELEASES
 from tests.simulation.model.server import Server
 from tests.simulation.nemesis import remove_channel
 from tests.simulation.promises import health_of
-from tests.simulation.remedies import alternatives
+from tests.support.advice import changes_of
 
 SETTLE_S: Final = 25.0
 """How long primacy has for its repairs before an operator begins."""
@@ -29,15 +41,17 @@ _ADVISED_S: Final = 7.0
 """Longer than a poll interval, so that the advice is about the present state."""
 _REMEDY_S: Final = 6.0
 _MOST_REMEDIES: Final = 16
-_UPGRADE: Final = re.compile(r"upgrade (\S+) to version")
-_REMOVE_CHANNEL: Final = re.compile(r"make (\S+) read-only and remove its channel")
-_REMOVE_DELAY: Final = re.compile(r"(\S+) has \S+ in its relay log .*_DELAY = 0")
-_STOP_CLIENTS: Final = re.compile(r"privileged clients (?:that )?write to (\S+),")
 
 
 def is_whole(fleet: Fleet) -> bool:
     clusters = (cluster for cluster in fleet.clusters if cluster.cluster_id)
     return not any(next(cluster.defects(), "") for cluster in clusters)
+
+
+def recommended(fleet: Fleet) -> Option:
+    """Return what `primacy status` recommends; an option without steps if there is nothing to do."""
+    story = health_of(fleet).story
+    return advice_from_proto(story.advice).options[0] if story.action else Option(())
 
 
 async def settle(fleet: Fleet, within_s: float) -> None:
@@ -51,7 +65,7 @@ async def settle(fleet: Fleet, within_s: float) -> None:
         is_owed = checker.liveness.is_waiting or checker.liveness.owes_replica(fleet.clusters[0])
         if is_busy or not is_whole(fleet):
             disturbed_s = world.now_s
-        if is_busy or is_owed or not any(alternatives(health_of(fleet).story.action)):
+        if is_busy or is_owed or not changes_of(recommended(fleet)):
             busy_s = world.now_s
         if world.now_s >= min(disturbed_s + _QUIET_S, busy_s + _ADVISED_S):
             return
@@ -60,12 +74,12 @@ async def settle(fleet: Fleet, within_s: float) -> None:
 
 
 class Operator:
-    """Follows the action that `primacy status` recommends, or else the most severe remedy; each at most twice."""
+    """Follows the option that `primacy status` recommends, or else the most severe advice; each at most twice."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
         self._world, self._checker, self._primacy = fleet.world, fleet.checker, fleet.workstation
-        self._tried: list[tuple[str, ...]] = []
+        self._tried: list[object] = []
 
     async def repair(self) -> None:
         fleet, has_waited = self._fleet, True
@@ -78,7 +92,7 @@ class Operator:
             if attempt == 0:
                 self._checker.tally.count(Help.ROUNDS_WITH_AN_OPERATOR)
             try:
-                has_acted = await self._act(await self._primacy.remedies())
+                has_acted = await self._act(await self._primacy.advice())
             except grpc.aio.AioRpcError:
                 await asyncio.sleep(_REMEDY_S)
                 continue
@@ -87,124 +101,132 @@ class Operator:
             if has_waited := not has_acted:  # primacy has as much time after the last command as after the faults.
                 await settle(fleet, SETTLE_S)
         if not is_whole(fleet):
-            self._world.note("remedies are left", " | ".join(await self._primacy.remedies()))
+            self._world.note("remedies are left", " | ".join(advice.text for advice in await self._primacy.advice()))
 
-    async def _act(self, remedies: Sequence[str]) -> bool:
-        """Follow one remedy; return whether there was any."""
-        action = health_of(self._fleet).story.action
-        advice = " ".join((action, *remedies))
-        self._stop_clients(advice)
-        if await self._upgrade(advice) or await self._remove_channel(advice):
-            return True
+    async def _act(self, advised: Sequence[Advice]) -> bool:
+        """Follow one option; return whether there was any."""
+        first = recommended(self._fleet)
+        if first.steps:
+            advised = [advice_from_proto(health_of(self._fleet).story.advice), *advised]
+        for step in (step for advice in advised for option in advice.options for step in option.steps):
+            if await self._work(step):
+                return True
         choices = [
             # An operator who has cut off a branch declares it first.
-            ((commands in self._tried, not commands[0].startswith("split"), place), commands)
-            for remedy in (action, *remedies)
-            for place, commands in enumerate(alternatives(remedy))
-            if commands and self._tried.count(commands) < 2 and self._is_sensible(commands)
+            ((commands in self._tried, not commands[0].startswith("split"), place), option)
+            for advice in advised
+            for place, option in enumerate(advice.options)
+            if (commands := _commands(option)) and self._tried.count(commands) < 2 and self._is_sensible(option)
         ]
         if not choices:
             return False
-        commands = min(choices, key=lambda choice: choice[0])[1]
-        # An action may begin with manual work, such as "remove that cause; then ...".
-        is_recommended = [commands] == alternatives(action)[:1] and "; then" not in action.partition("`")[0]
-        self._tried.append(commands)
-        for line in commands:
-            is_recommended &= await self._run(line, is_recommended=is_recommended)
+        option = min(choices, key=lambda choice: choice[0])[1]
+        self._tried.append(_commands(option))
+        is_recommended = option == first
+        for step in option.steps:
+            if step in changes_of(option):
+                assert isinstance(step, Request)
+                is_recommended &= await self._send(step, is_recommended=is_recommended)
+            else:  # A request may fail after work that this operator cannot do.
+                is_recommended &= isinstance(step, Request | StopClients)
         return True
 
-    async def _run(self, line: str, *, is_recommended: bool) -> bool:
-        """Run a command, or what its refusal advises; return whether the command itself has done its work."""
+    async def _send(self, request: Request, *, is_recommended: bool) -> bool:
+        """Send a request; return whether it has done its work."""
         checker, primacy = self._checker, self._primacy
         is_judged = is_recommended and not checker.open_recoveries
         checker.on_fault()
         checker.tally.count(Help.ACTIONS)
-        is_done = await primacy.run(line)
-        refusal = primacy.refusal
+        is_done = await primacy.send(request)
         if is_judged and primacy.exit_code not in (Exit.UNAVAILABLE, Exit.INTERRUPTED):
             checker.tally.count(Check.RECOMMENDED_ACTION)
             if not is_done:
-                checker.violate(
-                    Violation.REFUSED_ADVICE, f"`primacy {line}` is recommended, and fails: {refusal[-300:]}"
-                )
+                evidence = f"`primacy {request.command}` is recommended, and fails: {primacy.refusal[-300:]}"
+                checker.violate(Violation.REFUSED_ADVICE, evidence)
         if not is_done:
             checker.tally.count(Help.REFUSED_ACTIONS)
-        if self._stop_clients(refusal):
-            self._tried.pop()
-        has_helped = is_done or await self._follow_refusal(line, refusal)
-        if has_helped and line.startswith("upstream remove"):
+        elif request.method.endswith("/RemoveUpstream"):
             self._fleet.clusters[0].upstream = None
-        await settle(self._fleet, _REMEDY_S if has_helped else 1)
+        await settle(self._fleet, _REMEDY_S if is_done else 1)
         return is_done
 
-    async def _follow_refusal(self, line: str, refusal: str) -> bool:
-        """Do what a refusal advises; return whether that, or else the repeated command, has done its work."""
-        if await self._apply_relay_log(refusal):
-            return await self._primacy.run(line)
-        advice = next((other for commands in alternatives(refusal) for other in commands if other != line), "")
-        if not (advice and self._is_sensible([advice]) and await self._primacy.run(advice)):
-            return False
-        await settle(self._fleet, _REMEDY_S)
-        return not advice.startswith("policy") or await self._primacy.run(line)
-
-    def _is_sensible(self, commands: Sequence[str]) -> bool:
-        """Return whether an operator would run commands: give up only what is gone, and keep a deliberate split."""
-        if any(line.startswith("upstream remove") for line in commands):
+    def _is_sensible(self, option: Option) -> bool:
+        """Return whether an operator would follow an option: give up only what is gone, and keep a deliberate split."""
+        commands = [parse(request.command) for request in changes_of(option)]
+        if any(command.name == "upstream remove" for command in commands):
             return self._fleet.clusters[0].has_lost_upstream
+        if any(isinstance(step, StartServer) for step in option.steps):  # What can be started runs already.
+            return False
         branches = [cluster for cluster in self._fleet.clusters if not cluster.cluster_id]
-        for verb, *arguments in map(str.split, commands):
-            server = self._checker.truth.server_named(next((word for word in arguments if ":" in word), ""))
+        for command in commands:
+            server = self._checker.truth.server_named(command.target if ":" in command.target else "")
             is_branch = any(server in cluster.members for cluster in branches)
-            if (verb == "forget" and server is not None and not server.is_gone) or (verb == "split") is not is_branch:
+            is_kept = command.name == "forget" and server is not None and not server.is_gone
+            if is_kept or (command.name == "split") is not is_branch:
                 return False
         return True
 
-    # Manual work.
+    # Work by hand.
 
-    def _named(self, pattern: re.Pattern[str], advice: str) -> list[Server]:
-        servers = (self._world.server_at(InstanceKey.parse(endpoint)) for endpoint in pattern.findall(advice))
-        return [server for server in servers if server is not None and not server.is_gone]
+    async def _work(self, step: AdviceStep) -> bool:
+        """Do a step on a server, if this operator can; return whether the advice has to be read again."""
+        match step:
+            case StopClients(key) if server := self._server(key):
+                self._fleet.stop_direct_client(server)
+            case Upgrade(key) if server := self._server(key):
+                return await self._upgrade(server)
+            case RunSql(key) if (server := self._server(key)) and step not in self._tried:
+                self._tried.append(step)
+                return await self._apply_relay_log(server)
+            case ByHand(_, InstanceKey() as key) if server := self._server(key):
+                return await self._remove_foreign_channel(server)
+        return False
+
+    def _server(self, key: InstanceKey) -> Server | None:
+        server = self._world.server_at(key)
+        return None if server is None or server.is_gone else server
 
     def _begin(self, work: str) -> None:
         self._world.note(work)
         self._checker.tally.count(Help.ACTIONS)
         self._checker.on_fault()
 
-    def _stop_clients(self, advice: str) -> bool:
-        """Stop an application that writes directly to a server if advice asks for that; return whether one ran."""
-        return any(map(self._fleet.stop_direct_client, self._named(_STOP_CLIENTS, advice)))
+    async def _upgrade(self, server: Server) -> bool:
+        """Restart a server with the newer series; return False if it has that."""
+        if server.release is (newest := RELEASES[server.release.flavor][-1]):
+            return False
+        self._begin(f"upgrade {server}")
+        await server.shut_down()
+        await asyncio.sleep(1)
+        server.release = newest
+        server.start()
+        await settle(self._fleet, _REMEDY_S)
+        return True
 
-    async def _upgrade(self, advice: str) -> bool:
-        """Restart a server with the newer series if advice asks for that; return whether one was."""
-        for server in self._named(_UPGRADE, advice):
-            if server.release is not (newest := RELEASES[server.release.flavor][-1]):
-                self._begin(f"upgrade {server}")
-                await server.shut_down()
-                await asyncio.sleep(1)
-                server.release = newest
-                server.start()
-                await settle(self._fleet, _REMEDY_S)
-                return True
-        return False
+    async def _remove_foreign_channel(self, server: Server) -> bool:
+        """Remove the only cause of a probe's error that the model has: a channel that leads out of the cluster."""
+        channel, cluster = server.data.channel, self._checker.cluster_of(server)
+        if channel is None or self._world.server_at(channel.source) in cluster.members:
+            return False
+        if not await remove_channel(server):
+            return False
+        server.variables.assign("read_only", "ON")
+        cluster.touched.add(server)
+        self._begin(f"remove the channel of {server}")
+        await settle(self._fleet, SETTLE_S)
+        return True
 
-    async def _remove_channel(self, advice: str) -> bool:
-        """Make a server read-only and remove its channel by SQL if advice asks for that; return whether one was."""
-        for server in self._named(_REMOVE_CHANNEL, advice):
-            if server.data.channel is not None and await remove_channel(server):
-                server.variables.assign("read_only", "ON")
-                self._checker.cluster_of(server).touched.add(server)
-                self._begin(f"remove the channel of {server}")
-                await settle(self._fleet, SETTLE_S)
-                return True
-        return False
+    async def _apply_relay_log(self, server: Server) -> bool:
+        """Do the only SQL that is advised for the model: apply the relay log, without a delay."""
+        if server.data.channel is None or not server.runs:
+            return False
+        self._begin(f"apply the relay log of {server}")
+        await server.channel.stop(receiver=True, applier=True)
+        server.channel.configure(replace(server.channel.info, delay_s=0))
+        server.channel.start(receiver=False, applier=True)
+        await settle(self._fleet, _REMEDY_S)
+        return True
 
-    async def _apply_relay_log(self, refusal: str) -> bool:
-        """Let a delayed replica apply its relay log now if a refusal has the statements; return whether it had."""
-        for server in self._named(_REMOVE_DELAY, refusal):
-            self._begin(f"remove the delay of {server}")
-            await server.channel.stop(receiver=True, applier=True)
-            server.channel.configure(replace(server.channel.info, delay_s=0))
-            server.channel.start(receiver=False, applier=True)
-            await settle(self._fleet, _REMEDY_S)
-            return True
-        return False
+
+def _commands(option: Option) -> tuple[str, ...]:
+    return tuple(request.command for request in changes_of(option))

@@ -285,7 +285,7 @@ async def branch_that_was_cut_off_on_purpose_becomes_a_cluster(fleet: Fleet) -> 
     p, _, r2 = fleet.clusters[0].members
     await inject(fleet, Action.SPLIT, r2)
     await wait(fleet, 10)
-    assert any(f"primacy split {r2.key} --name" in remedy for remedy in await fleet.workstation.remedies())
+    assert any(f"primacy split {r2.key} --name" in advice.text for advice in await fleet.workstation.advice())
     await run(fleet, f"split {r2.key} --name archive")
     await wait(fleet, 8)
 

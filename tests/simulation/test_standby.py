@@ -128,7 +128,7 @@ def test_a_lost_region_waits_for_an_operator_and_returns_as_a_standby() -> None:
         await asyncio.sleep(20)
         assert cluster.published is p
         story = health_of(fleet).story
-        assert f"`primacy failover {p.key} --to dr`" in " ".join((story.action, *story.alternatives))
+        assert f"`primacy failover {p.key} --to dr`" in story.advice.text
 
         assert not await primacy.run("failover shop")
         assert await primacy.run("failover shop --to dr")

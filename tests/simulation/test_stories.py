@@ -25,12 +25,14 @@ from services.recovery.health.sentences import Sentence
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.server import Flavor
+from tests.simulation.commands import why_rejected
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, connect
+from tests.simulation.operators import recommended
 from tests.simulation.promises import health_of
-from tests.simulation.remedies import commands_in, why_not_runnable
 from tests.simulation.test_promises import STRICT, THREE, run
+from tests.support.advice import changes_of
 from tests.support.sites import SemiSync
 
 pytestmark = pytest.mark.quick
@@ -80,14 +82,13 @@ async def fail(fleet: Fleet, server: Server, wait_s: float = 25) -> None:
 
 
 async def follow_advice(fleet: Fleet) -> str:
-    """Run the commands of the recommended action, which must be accepted; return the first one."""
-    action = health_of(fleet).story.action
-    assert why_not_runnable(action) == ""
-    for line in commands_in(action):
+    """Send the requests of the recommended option, which must be accepted; return the command of the first."""
+    requests = changes_of(recommended(fleet))
+    for request in requests:
         fleet.checker.on_fault()
-        assert await fleet.workstation.run(line), line
+        assert await fleet.workstation.send(request), request.command
     await asyncio.sleep(10)
-    return commands_in(action)[0]
+    return requests[0].command
 
 
 def test_lost_site_is_told_as_a_failover_that_needs_no_operator() -> None:
@@ -248,7 +249,7 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
             await asyncio.sleep(22)
             assert re.match(
                 r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
-                r" r1\.dc2 \(site dc2\) is down\. To do: start or repair a replica",
+                r" r1\.dc2 \(site dc2\) is down\. To do: .*start or repair a replica",
                 status(fleet),
             )
         fleet.checker.on_fault()
@@ -337,4 +338,4 @@ def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
 
 @pytest.mark.parametrize("command", ["rule set db1:3306 must_not", "policy set shop --observers N --reason x", "mend"])
 def test_wrong_command_in_a_remedy_is_noticed(command: str) -> None:
-    assert why_not_runnable(f"`primacy status`; or `primacy {command}`")
+    assert why_rejected(command)

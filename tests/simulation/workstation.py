@@ -1,4 +1,4 @@
-"""The host of an operator, which runs the real `primacy` commands against the simulated nodes."""
+"""The host of an operator, which runs the real `primacy` commands against the simulated nodes, and sends requests."""
 
 from __future__ import annotations
 
@@ -13,11 +13,15 @@ from typing import Any, Final, TypeVar
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2
-from primacy.recovery.v1 import health_pb2, planned_work_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, planned_work_pb2
 
-from services.ctl.client import ANALYSIS, HEALTH, PLANNED_WORK, RECOVERY, Api, Suite
+from services.ctl.client import ANALYSIS, HEALTH, PLANNED_WORK, Api, Suite
+from services.ctl.commands.recoveries import follow as follow_recovery
+from services.ctl.commands.recoveries import outcome
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import SHELL, Shell
+from services.shared.advice.advice import Advice, Request
+from services.shared.advice.convert import advice_from_proto
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.nodes import NodeAddress
@@ -25,10 +29,11 @@ from services.shared.runtime.status import parse_error
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
 from tests.simulation.checker import Checker
+from tests.simulation.commands import Command, parse, root, why_rejected, with_reason
 from tests.simulation.coverage import Coverage
 from tests.simulation.node import Installation, Node
 from tests.simulation.processes import Process
-from tests.simulation.remedies import Command, parse, root, why_rejected, with_reason
+from tests.support.advice import call_of
 
 T = TypeVar("T")
 
@@ -81,6 +86,7 @@ class Workstation:
         self._world.sites[HOST] = "office"
         self._process = installation.process_on(HOST)
         self._nodes = nodes
+        self._addresses = [node.address for node in nodes]
         self._checker = checker
         self.exit_code = Exit.OK
         self.output = ""
@@ -105,7 +111,7 @@ class Workstation:
         return not self.refusal
 
     async def _execute(self, line: str, output: io.StringIO) -> Exit:
-        addresses, begun = [node.address for node in self._nodes], list[Coroutine[Any, Any, Exit | None]]()
+        addresses, begun = self._addresses, list[Coroutine[Any, Any, Exit | None]]()
 
         async def execute() -> Exit:
             SHELL.set(
@@ -124,6 +130,33 @@ class Workstation:
         except CtlError as error:
             output.write(str(error))
             return error.exit_code
+
+    async def send(self, request: Request) -> bool:
+        """Send a request of advice as a program would, and wait for its work; return whether that is done."""
+        command = parse(request.command)  # The checker takes its orders in this form.
+        self._checker.before_command(command)
+        self.exit_code, self.output = await self._process.spawn(self._send(request))
+        self._checker.after_command(command, self.exit_code)
+        self._world.note(f"primacy {request.command}{self.refusal and ' fails'}", self.refusal[-300:])
+        return not self.refusal
+
+    async def _send(self, request: Request) -> tuple[Exit, str]:
+        call = call_of(request, request_id=str(new_uuid()), owner=_USER, reason="advice")
+        try:
+            async with asyncio.timeout(_PATIENCE_S), _Suite(self._process, self._addresses, _PATIENCE_S) as suite:
+                response = await suite.leader(call)
+                if "recovery" in response.DESCRIPTOR.fields_by_name:
+                    recovery_id = response.recovery.recovery_id
+                elif "change" in response.DESCRIPTOR.fields_by_name:
+                    recovery_id = response.change.recovery_id
+                else:
+                    return Exit.OK, ""
+                *_, ended = [recovery async for recovery in follow_recovery(suite, recovery_id, own_work=True)]
+                return outcome(ended), ended.error or "it has failed"
+        except TimeoutError:
+            return Exit.INTERRUPTED, "^C"
+        except CtlError as error:
+            return error.exit_code, str(error)
 
     async def insist(self, line: str) -> None:
         """Repeat a command until it has done its work, or there is nothing for it to remove."""
@@ -196,23 +229,15 @@ class Workstation:
         """Return the response to a request that changes nothing, or raise `AioRpcError`."""
         return await self._process.spawn(self.call(api, request))
 
-    async def remedies(self) -> list[str]:
-        """Return what `primacy findings` and `primacy status` advise now, the most severe first.
-
-        The advice of `primacy blockers`, or that in a server's error, counts only if another remedy refers to it.
-        """
+    async def advice(self) -> list[Advice]:
+        """Return what `primacy findings` and `primacy status` advise now, the most severe first."""
         findings = (await self.call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
+        advised = (await self.call(HEALTH, health_pb2.AdviseRequest(findings=findings))).advice
         health = await self.call(HEALTH, health_pb2.GetHealthRequest())
-        conditions = (condition for cluster in health.clusters for condition in cluster.conditions)
-        problems = sorted((*findings, *conditions), key=lambda problem: -problem.severity)
-        blocked = (await self.call(RECOVERY, recovery_pb2.ListBlockersRequest())).blocked
-        remedies: list[str] = []
-        for problem in problems:
-            remedies += (blocker.unblocks for blocker in blocked if "`primacy blockers`" in problem.remedy)
-            if isinstance(problem, analysis_pb2.Finding) and "that the error names" in problem.remedy:
-                remedies.append(problem.description)
-            remedies.append(problem.remedy)
-        return list(dict.fromkeys(filter(None, remedies)))
+        problems = [(finding.severity, advice) for finding, advice in zip(findings, advised, strict=True)]
+        problems += [(cause.severity, cause.advice) for cluster in health.clusters for cause in cluster.conditions]
+        problems.sort(key=lambda problem: -problem[0])
+        return list(dict.fromkeys(advice_from_proto(advice) for _, advice in problems if advice.options))
 
     async def count_findings(self, coverage: Coverage) -> None:
         """Count the findings of one node, until cancelled."""

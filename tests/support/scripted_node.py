@@ -22,6 +22,8 @@ from primacy.topology.v1 import topology_pb2 as pb
 from services.gateway.__main__ import serving
 from services.gateway.rpc import Method, all_methods
 from services.gateway.settings import GatewaySettings
+from services.shared.advice.advice import NO_ADVICE, Advice
+from services.shared.advice.convert import advice_to_proto
 from services.shared.runtime.grpc_server import server_credentials
 from services.shared.topology.convert import key_from_proto
 from tests.support.certificates import trust_of
@@ -106,7 +108,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         delta = discovery_pb2.TopologyDelta(changed_instances=changed)
         self.send("WatchTopology", discovery_pb2.WatchTopologyResponse(revision=2, delta=delta))
 
-    def find(self, instance: pb.Instance, text: str, remedy: str = "") -> None:
+    def find(self, instance: pb.Instance, text: str, advice: Advice = NO_ADVICE) -> None:
         """Report a critical finding about an instance, and that its cluster is not writable."""
         finding = analysis_pb2.Finding(
             cluster_id=instance.cluster_id,
@@ -120,10 +122,13 @@ class ScriptedNode(grpc.GenericRpcHandler):
         self.send("WatchFindings", analysis_pb2.WatchFindingsResponse(revision=2, changed=[finding]))
         cluster = _monitored(instance.cluster_id)
         cluster.verdict, cluster.cause = health_pb2.VERDICT_CRITICAL, analysis_pb2.Condition.TYPE_WRITABLE
+        advised = advice_to_proto(advice)
         cluster.conditions.add(
-            type=cluster.cause, status=Condition.STATUS_FALSE, severity=finding.severity, evidence=text, remedy=remedy
+            type=cluster.cause, status=Condition.STATUS_FALSE, severity=finding.severity, evidence=text, advice=advised
         )
-        cluster.story.CopyFrom(health_pb2.Story(now=text, action=remedy))
+        cluster.story.CopyFrom(
+            health_pb2.Story(now=text, action=advice.options[0].text if advice else "", advice=advised)
+        )
         self._fleet = health_pb2.FleetHealth(verdict=cluster.verdict, summary=text)
         self.send("WatchHealth", health_pb2.WatchHealthResponse(fleet=self._fleet, changed=[cluster]))
 

@@ -13,12 +13,14 @@ from typing import Final, NamedTuple
 from primacy.analysis.v1 import analysis_pb2 as pb
 
 from services.analysis.core.checks.catalogue import PROBLEMS
-from services.analysis.core.checks.outages import unblock_commits, why_commits_wait
-from services.analysis.core.description import is_pending, place_of, remedy, severity_of
+from services.analysis.core.checks.outages import ACKNOWLEDGING_REPLICA, why_commits_wait
+from services.analysis.core.description import advice_for, is_pending, place_of, severity_of
 from services.analysis.core.kinds import Claim, NoticeKind, code_of
 from services.analysis.core.model import Finding, Reported
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.extra_transactions import Unknown
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ThreadState
@@ -42,12 +44,17 @@ _NEVER_ACCEPTED: Final = frozenset(
 """A downtime announces an outage, not damage to the data."""
 
 
+_NEXT_READING: Final = Advice.of(WaitUntil("it has been read again")) | by_hand(
+    "check the server, and the network to it"
+).when("this lasts")
+
+
 class Gap(NamedTuple):
     """Evidence that a proof lacks. It is critical if all that is known suggests that no commit completes."""
 
     instance: InstanceKey | None
     text: str
-    remedy: str = ""
+    advice: Advice = _NEXT_READING
     patience: timedelta = PATIENCE
     accepted: str = ""
     is_critical: bool = False
@@ -63,7 +70,11 @@ def _rejected(servers: Iterable[Instance], *statements: str) -> Iterator[Gap]:
     for server in servers:
         for gap in server.reading.gaps:
             if gap.what in statements:
-                yield Gap(server.key, f"{gap.what} could not be read: {gap.problem}", gap.remedy)
+                yield Gap(
+                    server.key,
+                    f"{gap.what} could not be read: {gap.problem}",
+                    by_hand(gap.remedy) if gap.remedy else _NEXT_READING,
+                )
 
 
 def _without_writer(view: ClusterView) -> Iterator[Gap]:
@@ -98,9 +109,7 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
 def _closed(view: ClusterView) -> Iterator[Gap]:
     for server in view.in_order():
         if server.reading.last_check_valid and (server.takes_writes or server.read_only is None):
-            yield Gap(
-                server.key, "it may accept writes, although they are closed", f"`primacy read-only {server.key} on`"
-            )
+            yield Gap(server.key, "it may accept writes, although they are closed")
 
 
 def _open(view: ClusterView) -> Iterator[Gap]:
@@ -111,14 +120,21 @@ def _open(view: ClusterView) -> Iterator[Gap]:
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:
-            by_command, by_sql = f"`primacy read-only {writer.key} off`", "switch transaction_read_only off there"
-            advice = by_command if writer.is_partly_fenced else by_sql
-            yield Gap(writer.key, "new sessions start read-only", advice, is_critical=True)
+            yield Gap(
+                writer.key,
+                "new sessions start read-only",
+                by_hand("switch transaction_read_only off there"),
+                is_critical=True,
+            )
         if writer.settings is not None and writer.settings.offline_mode:
-            yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there", is_critical=True)
+            yield Gap(
+                writer.key, "it accepts only administrators", by_hand("switch offline_mode off there"), is_critical=True
+            )
         if writer.grey is not None and writer.grey.saturated:  # Probes keep their connection, so they still succeed.
             yield Gap(
-                writer.key, "almost all its connections are in use", "raise max_connections, or end idle sessions"
+                writer.key,
+                "almost all its connections are in use",
+                by_hand("raise max_connections, or end idle sessions"),
             )
     for server in view.in_order():
         if server.reading.last_check_valid and server.read_only is None:
@@ -130,9 +146,9 @@ def _open(view: ClusterView) -> Iterator[Gap]:
         # A primary counts the connection of a vanished replica until TCP gives up.
         if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
             text = f"commits on {writer.key} wait for a replica, and none is seen to receive"
-            yield Gap(writer.key, text, unblock_commits(view), is_critical=True)
+            yield Gap(writer.key, text, ACKNOWLEDGING_REPLICA, is_critical=True)
         if writer.commit_wait is not None:
-            yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait, view))
+            yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait))
 
 
 def _is_receiving(replica: Instance) -> bool:
@@ -245,7 +261,7 @@ class Conditions:
         """
         now, before = view.context.now, self.current
         ordered = sorted(findings, key=place_of)
-        silent = Gap(None, "discovery sends no readings", "check the discovery service of this node")
+        silent = Gap(None, "discovery sends no readings", by_hand("check the discovery service of this node"))
         self.alarm_time, conditions = None, []
         for claim, proof in _PROOFS.items():
             causes = [_false(finding, accepted, now) for finding in ordered if _contradicted(finding) is claim]
@@ -268,7 +284,7 @@ class Conditions:
             status=pb.Condition.STATUS_UNKNOWN,
             reason="no-evidence",
             evidence=_about(gap.instance, gap.text),
-            remedy=gap.remedy or f"`primacy explain {gap.instance}` shows its last reading",
+            advice=advice_to_proto(gap.advice),
             instance=str(gap.instance) if gap.instance else "",
             severity=pb.SEVERITY_CRITICAL if gap.is_critical else pb.SEVERITY_WARNING,
             accepted=how,
@@ -297,17 +313,18 @@ def _contradicted(finding: Reported) -> Claim | None:
 def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
     how = "" if finding.kind in _NEVER_ACCEPTED else accepted.get(finding.instance, "")
     if isinstance(finding, Finding):
-        text, advice = finding.description, remedy(finding.kind, finding.instance)
+        text, advice, channel = finding.description, advice_for(finding.kind, finding.instance), ""
         about_replicas = PROBLEMS[finding.kind].contradicts is Claim.REPLICATING
         if about_replicas and finding.replicas and all(key in accepted for key in finding.replicas):
             how = how or accepted[finding.replicas[0]]
     else:
-        text, advice = finding.seen, finding.remedy
+        text, advice, channel = finding.seen, finding.advice, finding.channel
     condition = pb.Condition(
         status=pb.Condition.STATUS_FALSE,
         reason=code_of(finding.kind),
         evidence=_about(finding.instance, text),
-        remedy=advice,
+        advice=advice_to_proto(advice),
+        channel=channel,
         instance=str(finding.instance),
         severity=pb.Severity.Value(f"SEVERITY_{severity_of(finding).name}"),
         accepted=how,

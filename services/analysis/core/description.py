@@ -10,9 +10,11 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import RuleTrace, Suppression, Witness
 
 from services.analysis.core.checks.catalogue import PROBLEMS
+from services.analysis.core.checks.outages import ACKNOWLEDGING_REPLICA
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning
 from services.analysis.core.model import Finding, Reported
+from services.shared.advice.advice import NO_ADVICE, Advice, FreeDisk, StartServer, WaitUntil, by_hand
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
@@ -165,29 +167,27 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
 
 
 _K: Final = FindingKind
-_CUT_OFF: Final = "restore the network path to it, if only this node cannot reach it"
-_PROVEN: Final = f"wait until the failure timeout has ended: it is replaced if no replica reaches it; or {_CUT_OFF}"
-_RECONNECTED: Final = (
-    "wait: recovery restarts the IO threads of its replicas, and if none can reconnect, it counts as dead; "
-    f"or {_CUT_OFF}"
+_CUT_OFF: Final = by_hand("restore the network path to it, if only this node cannot reach it")
+_PROVEN: Final = (
+    Advice.of(WaitUntil("the failure timeout has ended: it is replaced if no replica reaches it")) | _CUT_OFF
 )
-_ANY_REPLICA: Final = f"start one of its replicas, because no decision is possible without one; or {_CUT_OFF}"
-_REPLICATION: Final = "repair each replica; `primacy findings {it}` shows its error and its remedy"
-_REPLICAS: Final = "start its replicas or add new ones"
-_SOURCE: Final = "start its source if it is down, else check the replication account and the network"
-_WAYS: Final[Mapping[FindingKind, str]] = {
-    _K.NO_PROBLEM: "resolve the structure warnings by hand",
-    _K.DEAD_PRIMARY_WITHOUT_REPLICAS: "start it again: it has no replica to promote",
-    _K.DEAD_PRIMARY_AND_REPLICAS: _ANY_REPLICA + "; or `primacy failover {it}` promotes a server below them",
+_RECONNECTED: Final = (
+    Advice.of(WaitUntil("recovery has restarted the IO threads of its replicas: if none reconnects, it counts as dead"))
+    | _CUT_OFF
+)
+_ANY_REPLICA: Final = by_hand("start one of its replicas, because no decision is possible without one") | _CUT_OFF
+_REPLICATION: Final = by_hand("repair each replica")
+_REPLICAS: Final = by_hand("start its replicas or add new ones")
+_SOURCE: Final = by_hand("start its source if it is down, else check the replication account and the network")
+_ADVICE: Final[Mapping[FindingKind, Advice]] = {
+    _K.NO_PROBLEM: by_hand("resolve the structure warnings by hand"),
+    _K.DEAD_PRIMARY_AND_REPLICAS: _ANY_REPLICA,
     _K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: _RECONNECTED,
-    _K.PRIMARY_CANNOT_COMMIT: (
-        "free space or repair its storage; a primary with a working replica is replaced after the stall timeout"
-    ),
     _K.UNREACHABLE_PRIMARY: _PROVEN,
-    _K.LOCKED_SEMI_SYNC_PRIMARY: "start or repair a replica that acknowledges, or lower the durability of the cluster",
-    _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: "give the surplus replicas the semi-synchronous priority 0",
+    _K.LOCKED_SEMI_SYNC_PRIMARY: ACKNOWLEDGING_REPLICA,
+    _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: by_hand("give the surplus replicas the semi-synchronous priority 0"),
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
-        "wait: if its binary log position stays unchanged, it counts as locked; or add a semi-synchronous replica"
+        Advice.of(WaitUntil("its binary log shows whether it is locked")) | by_hand("add a semi-synchronous replica")
     ),
     _K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: _REPLICATION,
     _K.PRIMARY_SINGLE_REPLICA_DEAD: _REPLICAS,
@@ -195,9 +195,6 @@ _WAYS: Final[Mapping[FindingKind, str]] = {
     _K.ALL_PRIMARY_REPLICAS_NOT_REPLICATING_OR_DEAD: _REPLICAS,
     _K.UNREACHABLE_CO_PRIMARY: _PROVEN,
     _K.ALL_CO_PRIMARY_REPLICAS_NOT_REPLICATING: _REPLICATION,
-    _K.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA: (
-        "wait: when its replica reports that it cannot connect, it is re-pointed; or start it again"
-    ),
     _K.DEAD_INTERMEDIATE_AND_REPLICAS: _ANY_REPLICA,
     _K.UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS: _RECONNECTED,
     _K.UNREACHABLE_INTERMEDIATE: _PROVEN,
@@ -207,17 +204,19 @@ _WAYS: Final[Mapping[FindingKind, str]] = {
 }
 
 
-def remedy(kind: FindingKind, instance: InstanceKey) -> str:
-    """Return the command or action that resolves a finding."""
-    advice = way_out(kind, instance)
-    if advice:
-        return advice
-    return f"`primacy recover {instance}` starts its recovery; or `primacy blockers` shows why none starts"
-
-
-def way_out(kind: FindingKind, instance: InstanceKey) -> str:
-    """Return what resolves a finding; empty if a recovery does."""
-    return _WAYS.get(kind, "").format(it=instance)
+def advice_for(kind: FindingKind, instance: InstanceKey) -> Advice:
+    """Return the work by hand that resolves a finding; none if a recovery does."""
+    match kind:
+        case FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
+            return Advice.of(StartServer(instance))
+        case FindingKind.PRIMARY_CANNOT_COMMIT:
+            replaced = WaitUntil("the stall timeout has ended: a primary with a working replica is then replaced")
+            return Advice.of(FreeDisk(instance)) | Advice.of(replaced)
+        case FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA:
+            moved = WaitUntil("its replica reports that it cannot connect: it is then re-pointed")
+            return Advice.of(moved) | Advice.of(StartServer(instance))
+        case _:
+            return _ADVICE.get(kind, NO_ADVICE)
 
 
 _RANKS: Final = {kind: 2 * number for number, kind in enumerate(NoticeKind)}

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from services.shared.advice.advice import Advice
 from services.shared.topology.key import InstanceKey
 
 
@@ -253,7 +254,9 @@ class Notice:
 
     Attributes:
         instance: The server; for a notice about a whole cluster, the server to examine first.
+        advice: The work by hand that it needs; recovery adds what primacy can do.
         gtid_set: The affected transactions; empty = none.
+        channel: The name of the affected channel.
         detect_time: When it was detected; None = just now.
     """
 
@@ -261,8 +264,9 @@ class Notice:
     cluster_id: str
     instance: InstanceKey
     seen: str
-    remedy: str
+    advice: Advice
     gtid_set: str = ""
+    channel: str = ""
     cluster_alias: str = ""
     downtimed: bool = False
     detect_time: datetime | None = None

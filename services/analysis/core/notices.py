@@ -43,8 +43,9 @@ def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
             cluster.cluster_id,
             seen.instance,
             seen.text,
-            seen.remedy,
+            seen.advice,
             seen.gtid_set,
+            seen.channel,
             cluster_alias=cluster.alias,
             downtimed=_is_in_downtime(view.instances.get(seen.instance), context.now),
         )
@@ -255,7 +256,6 @@ class Reviewer:
             self._view.guests(cluster_id),
             self._registry.durability(cluster_id),
             registry.durability[cluster_id].wait_count if cluster_id in registry.durability else 0,
-            self._registry.allows_older_replicas(cluster_id),
         )
         view = ClusterView(self._view.clusters.get(cluster_id) or Cluster(cluster_id, cluster_id), instances, context)
         progress |= advance(self._progress.get(cluster_id, {}), instances, view.reference, self._view.at, limits.lag)

@@ -44,11 +44,6 @@ class RegistryView:
         policies = (self.registry.policies.get(scope) for scope in scopes_of(cluster_id))
         return next((values_of(policy).get("durability") for policy in policies if policy and policy.durability), None)
 
-    def allows_older_replicas(self, cluster_id: str) -> bool:
-        policies = (self.registry.policies.get(scope) for scope in scopes_of(cluster_id))
-        stating = (policy for policy in policies if policy and policy.HasField("lower_replica_version_allowed"))
-        return next((policy.lower_replica_version_allowed for policy in stating), False)
-
     def due(self, now: datetime) -> set[Scope]:
         """Return the scopes in which a downtime has begun or ended since the last call."""
         over = [scope for moment, scope in self._moments if moment <= now]

@@ -10,9 +10,11 @@ from dataclasses import dataclass
 
 from primacy.analysis.v1.analysis_pb2 import Suppression
 
-from services.analysis.core.description import way_out
+from services.analysis.core.description import advice_for
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, StructureWarning
+from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
+from services.shared.advice.convert import advice_to_proto
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,26 +34,22 @@ def why_omitted(verdict: Verdict) -> Iterator[Suppression]:
     """Yield the reasons for which there is no finding."""
     facts = verdict.instance_facts
     if (pattern := facts.limits.ignoring(facts.instance.host)) is not None:
-        remedy = "remove the filter from the setting recovery_ignore_hostname_filters"
-        yield Suppression(name="ignored_host", reason=f"the filter {pattern!r} matches its host name", remedy=remedy)
+        advice = by_hand("remove the filter from the setting recovery_ignore_hostname_filters")
+        yield _suppression("ignored_host", f"the filter {pattern!r} matches its host name", advice)
     # With replicas, a replaced primary stays a finding: they need a new source.
     if facts.replaced and verdict.kind is FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
-        remedy = "nothing to do: `primacy findings` lists it as a server that is down"
-        yield Suppression(name="replaced", reason="another server is the published primary", remedy=remedy)
+        yield _suppression("replaced", "another server is the published primary", NO_ADVICE)
 
 
 def why_skipped(verdict: Verdict) -> Iterator[Suppression]:
     """Yield the reasons for which lists show the finding only on request."""
     facts = verdict.instance_facts
     if facts.downtimed:
-        yield Suppression(
-            name="downtime",
-            reason="it is in downtime",
-            remedy="wait until the downtime ends, or start a recovery by hand",
-        )
+        advice = Advice.of(WaitUntil("the downtime ends")) | by_hand("start a recovery by hand")
+        yield _suppression("downtime", "it is in downtime", advice)
     if verdict.kind.consequence.about_replicas and facts.counts.replicas == facts.counts.downtimed:
         reason = "the finding is only about its replicas, which are all in downtime"
-        yield Suppression(name="replicas_downtime", reason=reason, remedy="end the downtime of one replica")
+        yield _suppression("replicas_downtime", reason, by_hand("end the downtime of one replica"))
 
 
 def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
@@ -64,7 +62,11 @@ def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
             if recovery
             else "primacy does not repair this by itself"
         )
-        yield Suppression(name="recovery", reason=reason, remedy=way_out(kind, facts.instance))
+        yield _suppression("recovery", reason, advice_for(kind, facts.instance))
     if not facts.read_before:
-        remedy = "wait for a successful probe, or recover it by hand"
-        yield Suppression(name="never_read", reason="it was never read: its role is not known", remedy=remedy)
+        advice = Advice.of(WaitUntil("a probe succeeds")) | by_hand("recover it by hand")
+        yield _suppression("never_read", "it was never read: its role is not known", advice)
+
+
+def _suppression(name: str, reason: str, advice: Advice) -> Suppression:
+    return Suppression(name=name, reason=reason, advice=advice_to_proto(advice))

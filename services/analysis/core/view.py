@@ -22,6 +22,7 @@ from services.analysis.core.model import TopologyDelta
 from services.analysis.core.progress import Progress
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
+from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.durability import never_falls_back
@@ -223,7 +224,6 @@ class ClusterContext:
         guests: Members of other clusters that have one of its servers as a further source, or as an upstream.
         durability: That of its policy; None: none is set.
         usual_wait_count: The number of acknowledgements per commit that the registry remembers.
-        allows_older_replicas: Its policy sets `lower_replica_version_allowed`.
     """
 
     now: datetime
@@ -235,7 +235,6 @@ class ClusterContext:
     guests: Sequence[Instance] = ()
     durability: Durability | None = None
     usual_wait_count: int = 0
-    allows_older_replicas: bool = False
 
 
 class ClusterView:
@@ -299,13 +298,6 @@ class ClusterView:
         return self.primary or max(
             writers, key=lambda server: (server.role is Role.PRIMARY, bool(server.upstreams)), default=None
         )
-
-    def after_upgrade(self, server: Instance, remedy: str) -> str:
-        """Return a remedy that makes a server a replica of the primary, preceded by an upgrade if it needs one."""
-        wanted = self.active_primary.version_numbers if self.active_primary is not None else ()
-        if self.context.allows_older_replicas or not () < server.version_numbers < wanted:
-            return remedy
-        return f"upgrade {server.key} to version {'.'.join(map(str, wanted))}, that of the primary; then {remedy}"
 
     def in_order(self) -> Iterable[Instance]:
         return self.instances.values()
@@ -392,12 +384,14 @@ class Seen(NamedTuple):
 
     Attributes:
         instance: The server; for a result about a whole cluster, the server to examine first.
+        advice: Only work by hand. Recovery advises what primacy can do, because it can rehearse that.
     """
 
     instance: InstanceKey
     text: str
-    remedy: str
+    advice: Advice = NO_ADVICE
     gtid_set: str = ""
+    channel: str = ""
 
 
 Check = Callable[[ClusterView], Iterator[Seen]]

@@ -5,14 +5,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated, Final
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from services.ctl.arguments import OnlyClusterArgument, names_instance, parse_endpoint
-from services.ctl.client import ANALYSIS, RECOVERY, Suite, blocked_findings, leader_first
+from services.ctl.client import ANALYSIS, HEALTH, RECOVERY, Suite, blocked_findings, leader_first
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
@@ -29,6 +31,8 @@ from services.ctl.views.findings import (
     is_fresh,
 )
 from services.shared.runtime.clock import utc_now
+
+_ADVISED_AT_ONCE: Final = 100
 
 
 @command()
@@ -58,6 +62,7 @@ async def findings(
         return Exit.OK
     least = analysis_pb2.SEVERITY_INFO if advice else analysis_pb2.SEVERITY_UNSPECIFIED
     response = await list_findings(suite, cluster, least)
+    await complete_advice(suite, response.findings)
     staleness = response.staleness.ToTimedelta() if response.HasField("staleness") else None
     blocked = await blocked_findings(suite) if response.findings and session.output is OutputFormat.TEXT else []
     lost = response.lost_data_centers
@@ -75,6 +80,18 @@ async def list_findings(
     """Return all pages of the findings as one response."""
     request = analysis_pb2.ListFindingsRequest(cluster=cluster, min_severity=least, view=analysis_pb2.FINDING_VIEW_FULL)
     return await suite.all(ANALYSIS, lambda stub: stub.ListFindings, request)
+
+
+async def complete_advice(suite: Suite, findings: Sequence[analysis_pb2.Finding]) -> None:
+    """Give findings the advice of recovery. If it does not respond, they keep that of analysis."""
+    problems = [finding for finding in findings if finding.kind > analysis_pb2.FINDING_KIND_NO_PROBLEM]
+    with suppress(CtlError):
+        for start in range(0, len(problems), _ADVISED_AT_ONCE):
+            page = problems[start : start + _ADVISED_AT_ONCE]
+            call = HEALTH.call(lambda stub: stub.Advise, health_pb2.AdviseRequest(findings=page))
+            response = await suite.first(call, await suite.current() or suite.nodes)
+            for finding, advice in zip(page, response.advice, strict=False):
+                finding.advice.CopyFrom(advice)
 
 
 async def list_changes(suite: Suite, cluster: str) -> analysis_pb2.ListChangesResponse:
@@ -134,6 +151,8 @@ async def explain(
     values; and every gate, with what would open it. JSON output has all details.
     """
     explanations = await _explain(session.suite, subject, only_cluster=cluster)
+    problems = [finding for explanation in explanations for finding in (explanation.finding, *explanation.others)]
+    await complete_advice(session.suite, problems)
     blocked = _about(explanations, await blocked_findings(session.suite))
     value = {"explanations": explanations, "blocked": blocked or [], "blocked_known": blocked is not None}
     view = explain_lines if full else conclusion_lines

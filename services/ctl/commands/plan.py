@@ -15,11 +15,13 @@ from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import FullPlanOption, parse_endpoint, parse_instance
 from services.ctl.client import ANALYSIS, RECOVERY, Suite
+from services.ctl.commands.findings import complete_advice
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
 from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, command
+from services.ctl.text import enum_word
 from services.ctl.views.plan import DEATHS, plan_lines, preflight_lines, would_break
 from services.ctl.views.registry import why_held_back
 
@@ -116,5 +118,16 @@ async def preflight(
     """
     request = analysis_pb2.PreflightRequest(cluster=cluster)
     response = await session.suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
+    await _complete_remedies(session.suite, response)
     session.show(lambda: preflight_lines(response), response)
     return Exit.WRONG if would_break(response) else Exit.OK
+
+
+async def _complete_remedies(suite: Suite, report: analysis_pb2.PreflightResponse) -> None:
+    """Add the advice of recovery to the problems of a report that need neither statements nor work by hand."""
+    kinds = {enum_word(analysis_pb2.FindingKind, kind): kind for kind in analysis_pb2.FindingKind.values()}
+    entries = [entry for entry in report.advice if entry.check in kinds and not (entry.statements or entry.remedy)]
+    findings = [analysis_pb2.Finding(instance=entry.instance, kind=kinds[entry.check]) for entry in entries]
+    await complete_advice(suite, findings)
+    for entry, finding in zip(entries, findings, strict=True):
+        entry.remedy = finding.advice.text

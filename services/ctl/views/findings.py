@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
+from primacy.advice.v1.advice_pb2 import Advice
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
@@ -37,9 +38,8 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.remedy import action_lines
+from services.ctl.views.advice import advice_lines
 from services.shared.topology.codes import code_for
-from services.shared.topology.remedy import actions_of
 
 
 def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: datetime) -> list[Line]:
@@ -68,7 +68,7 @@ def blocker_body(entry: recovery_pb2.BlockedFinding) -> list[Line]:
     return [
         line(entry.reason),
         *([line(dim(limits))] if limits else []),
-        *action_lines(actions_of(entry.unblocks)),
+        *advice_lines(entry.advice),
     ]
 
 
@@ -166,7 +166,7 @@ def findings_lines(
     body = lost_center_lines(lost, findings)
     for finding in consequences.pop("", []):
         following = consequences.pop(finding.instance, []) if finding.actionable else []
-        advice = _blockers(finding, by_instance[endpoint_text(finding.instance)], now) or _remedy(finding)
+        advice = _blockers(finding, by_instance[endpoint_text(finding.instance)], now) or advice_lines(finding.advice)
         body += [*finding_lines(finding, now), *indent([*_consequence_lines(following), *advice])]
     if blocked is None and findings:
         body += blockers_lines(None, now)
@@ -195,11 +195,6 @@ def _blockers(
     """Return what blocks the recovery for this finding."""
     own = (entry for entry in entries if entry.orchestrator_code == finding.orchestrator_code)
     return [content for entry in own for content in _conclusion(entry, now)]
-
-
-def _remedy(finding: analysis_pb2.Finding) -> list[Line]:
-    """Return how to fix a finding."""
-    return action_lines(actions_of(finding.remedy or finding.way_out))
 
 
 def is_alarm(finding: analysis_pb2.Finding) -> bool:
@@ -332,7 +327,7 @@ def _explanation_body(explanation: analysis_pb2.Explanation, blocked: Blocked, n
         body += [content for entry in blocked for content in _conclusion(entry, now)]
     elif findings:
         body += [line(warn("Not recovered: "), held.reason) for held in explanation.suppressions]
-        body += _remedy(next((finding for finding in findings if finding.remedy), findings[0]))
+        body += advice_lines(next((finding for finding in findings if finding.advice.options), findings[0]).advice)
     if findings and explanation.witnesses:
         body.append(line(dim(f"Last reading: {explanation.witnesses[0].seen}")))
     return body
@@ -341,7 +336,7 @@ def _explanation_body(explanation: analysis_pb2.Explanation, blocked: Blocked, n
 def _conclusion(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
     since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
     head = line(warn(f"Blocked{since}"), " (", blocker_name(entry), f"): {entry.reason}")
-    return [head, *action_lines(actions_of(entry.unblocks))]
+    return [head, *advice_lines(entry.advice)]
 
 
 def _problems_of(explanation: analysis_pb2.Explanation) -> list[analysis_pb2.Finding]:
@@ -372,7 +367,7 @@ def explanation_tree(explanation: analysis_pb2.Explanation, blocked: Blocked | N
     name = bad(", ".join(map(finding_name, findings))) if findings else good("no problem")
     parts: list[TreeLine | Cell] = [finding.description] if finding.description and not healthy else []
     parts += [
-        tree_line(line(bad(finding_name(finding)), f": {finding.description}"), [line("fix: ", finding.remedy)])
+        tree_line(line(bad(finding_name(finding)), f": {finding.description}"), _sentence("fix: ", finding.advice))
         for finding in explanation.others
     ]
     parts.append(counts_line(finding.counts))
@@ -444,17 +439,21 @@ def _gates(gates: Sequence[recovery_pb2.GateState]) -> TreeLine:
     return tree_line(line("gates: ", state), map(_gate, gates))
 
 
+def _sentence(label: str, advice: Advice) -> list[Line]:
+    return [line(label, advice.text)] if advice.options else []
+
+
 def _suppression(suppression: analysis_pb2.Suppression) -> TreeLine:
-    remedy = [line("to unblock: ", suppression.remedy)] if suppression.remedy else []
-    return tree_line(line(warn(suppression.name), f": {suppression.reason}"), remedy)
+    advice = _sentence("to unblock: ", suppression.advice)
+    return tree_line(line(warn(suppression.name), f": {suppression.reason}"), advice)
 
 
 def _gate(gate: recovery_pb2.GateState) -> TreeLine:
     """Return a gate: the observed values and, if it is closed, what would open it."""
     if gate.open:
         return tree_line(line(f"{gate.name}: ", good("open"), dim(f", {gate.description}")))
-    remedy = [line("to open it: ", gate.unblocks)] if gate.unblocks else []
-    return tree_line(line(f"{gate.name}: ", warn("closed"), f", {gate.description}"), remedy)
+    advice = _sentence("to open it: ", gate.advice)
+    return tree_line(line(f"{gate.name}: ", warn("closed"), f", {gate.description}"), advice)
 
 
 def _blocker_branches(blocked: Blocked | None, now: datetime) -> TreeLine:

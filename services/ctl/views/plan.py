@@ -339,7 +339,7 @@ def _head(severity: int, endpoint: str, check: str, text: str) -> Line:
     return line(mood(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {text}")
 
 
-def _advice(advice: analysis_pb2.Advice) -> list[Line]:
+def _advice(advice: analysis_pb2.PreflightAdvice) -> list[Line]:
     head = _head(advice.severity, endpoint_text(advice.instance), advice.check, advice.problem)
     remedy = [line("" if advice.remedy.startswith("then ") else "to do: ", advice.remedy)] if advice.remedy else []
     return [head, *indent([line(dim(advice.reason)), *_statements(advice.statements), *remedy], 7)]

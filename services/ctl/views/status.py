@@ -33,10 +33,9 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
+from services.ctl.views.advice import advice_lines
 from services.ctl.views.cluster import last_promotion_lines, planned_work_lines, standby_line, unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
-from services.ctl.views.remedy import action_lines
-from services.shared.topology.remedy import actions_of
 
 _SCREEN: Final = 18
 """Lines for clusters and the group, after which further clusters are only counted."""
@@ -76,12 +75,12 @@ def health_lines(
     first = problems.pop(summary, None)
     lines = [] if clusters and summary == _headline(clusters[0]) else wrapped([line(_verdict(verdict), f": {summary}")])
     if first is not None and not _is_stated(first, stated):
-        lines += wrapped(indent(action_lines(actions_of(first.remedy))))
+        lines += wrapped(indent(advice_lines(first.advice)))
     group = [
         content
         for cause in problems.values()
         if not _is_stated(cause, stated)
-        for content in (line(_scope(cause), f": {cause.evidence}."), *indent(action_lines(actions_of(cause.remedy))))
+        for content in (line(_scope(cause), f": {cause.evidence}."), *indent(advice_lines(cause.advice)))
     ]
 
     for number, cluster in enumerate(clusters):
@@ -104,7 +103,7 @@ def health_lines(
 
 
 def _is_stated(cause: Condition, actions: Sequence[str]) -> bool:
-    return bool(cause.remedy) and any(action.startswith(cause.remedy) for action in actions)
+    return any(option.text in actions for option in cause.advice.options[:1])
 
 
 def _scope(cause: Condition) -> Cell:
@@ -115,9 +114,12 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extra
     story = cluster.story
     body = [line(sentence) for sentence in story.why[1:]]
     if story.action:
-        body += action_lines([story.action, *story.alternatives])
+        body += advice_lines(story.advice)
     elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
-        body += [line(good("Nothing to do.")), *(line(dim("Optional: "), action) for action in story.alternatives)]
+        body += [
+            line(good("Nothing to do.")),
+            *(line(dim("Optional: "), option.text) for option in story.advice.options),
+        ]
     if story.earlier:
         body.append(line(dim("Earlier: "), story.earlier))
     if with_extras:
@@ -155,8 +157,8 @@ def _conditions_lines(conditions: Sequence[Condition], now: datetime) -> list[Li
         rows.append((_name(condition), _status(condition), dim(age), line(reason, condition.evidence)))
         if condition.accepted:
             rows.append(("", "", "", dim(f"accepted: {condition.accepted}")))
-        elif condition.remedy:
-            rows.append(("", "", "", f"fix: {condition.remedy}"))
+        elif condition.advice.options:
+            rows.append(("", "", "", f"fix: {condition.advice.text}"))
     return columns(rows)
 
 

@@ -34,6 +34,7 @@ from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
+from services.shared.advice.convert import advice_to_proto
 from services.shared.registry.policy import values_of
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
@@ -119,6 +120,10 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         self._monitor = monitor
         self._cluster_of = cluster_of
         self._forget_router = forget_router
+
+    async def Advise(self, request: health_pb2.AdviseRequest, context: Any) -> health_pb2.AdviseResponse:
+        advice = await self._monitor.advise(convert_requests.problems_from_request(request))
+        return health_pb2.AdviseResponse(advice=map(advice_to_proto, advice))
 
     async def ForgetRouter(
         self, request: health_pb2.ForgetRouterRequest, context: Any

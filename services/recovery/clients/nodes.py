@@ -169,7 +169,7 @@ class GroupWatch:
 
     def report(self) -> node_report_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
-        remedy = "check its address and account in the settings of recovery"
+        advice = "check its address and account in the settings of recovery"
         published = [router for publisher in self._publishers for router in publisher.reports()]
         # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.
         holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
@@ -191,7 +191,7 @@ class GroupWatch:
                 *group.member_problems(node.name, status),
                 *self._problems,
                 *(
-                    group.not_ready("router-not-updated", f"{node.name} cannot update {router.error}", remedy)
+                    group.not_ready("router-not-updated", f"{node.name} cannot update {router.error}", advice)
                     for router in published
                     if router.error and not router.cluster_id
                 ),

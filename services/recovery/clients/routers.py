@@ -90,7 +90,7 @@ class RouterChecks:
         )
         if problems := [*obstacles(answers, recovery.successor, is_promoted=True), *addresses]:
             more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
-            error = f"{problems[0].evidence}{more}; {problems[0].remedy}"
+            error = f"{problems[0].evidence}{more}; {problems[0].advice.text}"
             return StepResult(command.step.number, StepState.FAILED, error=error)
         return StepResult(command.step.number, StepState.DONE, f"all known routers have {recovery.successor}")
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
+from services.recovery.core.cluster.advice import Problem, advise, rejoining
 from services.recovery.core.cluster.decide import decide
 from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.cluster.gates import gate_states, gates_of
@@ -23,6 +24,7 @@ from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.shared.advice.advice import Advice
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -86,22 +88,39 @@ class Decisions:
         changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed)))
 
-    def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
+    def _known_about(self, cluster_id: str, *, is_drifting: bool = False) -> DecisionInput:
         state, policies = self._state, self._node.policies
         running = state.open_record(cluster_id)
-        known = DecisionInput(
+        return DecisionInput(
             policies.cluster(cluster_id, self._topology(cluster_id)),
             self._findings_by_cluster().get(cluster_id, ()),
             running.recovery if running is not None else None,
             utc_now(),
             state.gate_time(cluster_id),
             is_drifting,
+            self._node.has_replication_account,
             other_record=partial(state.member_of_other, cluster_id),
             policy_of=partial(policies.policy, cluster_id),
             gate_context=self._gate_context,
             situation=partial(self._node.situation, automatic=True),
             plan=self._plan,
         )
+
+    def advice_for(self, cluster_id: str, problems: Sequence[Problem], waits: Sequence[Wait]) -> list[Advice]:
+        """Return the advice for each problem of a cluster, given what its decision waits for."""
+        known = self._known_about(cluster_id)
+        try:
+            return [advise(problem, known, waits) for problem in problems]
+        except Exception:  # What one server reports must not end the verdict on other clusters.
+            log.exception("recovery.not_advised", extra={"cluster": cluster_id})
+            return [problem.manual for problem in problems]
+
+    def rejoining(self, cluster_id: str) -> list[InstanceKey]:
+        """Return the servers of a cluster that are down, and that primacy would rejoin once they run."""
+        return rejoining(self._known_about(cluster_id))
+
+    def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
+        state, known = self._state, self._known_about(cluster_id, is_drifting=is_drifting)
         try:
             decision = decide(known)
         except Exception:  # What one server reports must not end the recoveries of other clusters.
@@ -134,14 +153,15 @@ class Decisions:
         return topology.with_instances(answers) if answers else topology
 
     def _plan(self, action: Action) -> Plan:
-        cache = self._plans if action.is_reported else self._repair_plans
-        key = action.server, action.kind, action.target
+        cache = self._plans if action.is_reported or action.is_requested else self._repair_plans
+        key = action.server, action.kind, action.target, action.is_requested
         return cache.get(key, action.finding.cluster_id, utc_now(), partial(self._dry_run, action))
 
     def _dry_run(self, action: Action) -> Plan:
         """Return the plan of a call, or a refusal after an error."""
         assert action.kind is not None
-        situation = replace(self._node.situation(action.server, automatic=True), kind=action.kind, target=action.target)
+        situation = self._node.situation(action.server, automatic=not action.is_requested)
+        situation = replace(situation, kind=action.kind, target=action.target)
         try:
             if action.kind is RecoveryKind.REBUILD:  # It may need its hook.
                 return plan(situation, self._side_effects(action.finding.cluster_id, action.server))

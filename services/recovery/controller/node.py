@@ -55,6 +55,7 @@ class RecoveryNode:
     Attributes:
         state: What this node knows; the code that updates it calls `RecoveryApp.consider` afterwards.
         apply_timeout: Default time for a candidate to apply its relay log.
+        has_replication_account: Its settings have one, or a query for one.
         turns: Let one recovery plan at a time.
     """
 
@@ -68,6 +69,7 @@ class RecoveryNode:
     apply_timeout: timedelta
     side_effects: SideEffectHandlers
     agents: Agents
+    has_replication_account: bool = True
     turns: PlanningTurns = field(default_factory=PlanningTurns)
 
     @property

@@ -436,7 +436,7 @@ class PlannedWorkRequests:
             self._state.snapshot,
             job.marks,
             self._state.conditions.get(job.cluster_id, ()),
-            {blocked.instance: f"{blocked.reason}; {blocked.unblocks}" for blocked in waits},
+            {blocked.instance: f"{blocked.reason}; {blocked.advice.text}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
             partial(node.policies.allows_changes, job.cluster_id),
             self._recovery,

@@ -17,7 +17,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.registry_gates import Brake, brake_of, remedy_of
+from services.recovery.core.cluster.registry_gates import Brake, allowing_changes, brake_of
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
@@ -111,8 +111,8 @@ class Policies:
         """Raise an error unless servers in this scope may be changed."""
         policy = self.policy(cluster_id, instance)
         if policy.mode is not Mode.ACT:
-            remedy = remedy_of(policy.scope_of("mode"), self._node_state.registry)
-            raise ObserveOnly(policy.mode.value, policy.source_of("mode"), remedy)
+            advice = allowing_changes(policy.scope_of("mode"), self._node_state.registry)
+            raise ObserveOnly(policy.mode.value, policy.source_of("mode"), advice)
 
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
         return self.policy(cluster_id, instance).mode is Mode.ACT
@@ -121,7 +121,8 @@ class Policies:
         """Return what keeps primacy from applying the durability of a cluster, with the remedy; empty = nothing."""
         policy = self.policy(primary.cluster_id, primary.key)
         if policy.mode is not Mode.ACT:
-            return f"the mode is `{policy.mode.value}`: {remedy_of(policy.scope_of('mode'), self._node_state.registry)}"
+            advice = allowing_changes(policy.scope_of("mode"), self._node_state.registry)
+            return f"the mode is `{policy.mode.value}`: {advice.text}"
         if (switch := self._node_state.registry.recoveries_off) is not None:
             return (
                 f"recoveries are disabled by {author(switch.written)}: `primacy setting set recoveries on --reason WHY`"

@@ -397,7 +397,7 @@ class Requests:
         """Return why an instance has nothing to recover from, and how to solve its problem."""
         known = self._policies.topology().instances.get(failed)
         if finding is not None:
-            way_out = finding.way_out or "a person"
+            way_out = finding.advice.text or "a person"
             if known is not None and known.reading.last_seen_time is None:
                 way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
             return f"no recovery exists for {code_for(finding.orchestrator_code)}; to resolve it: {way_out}"
@@ -519,7 +519,7 @@ def _evidence(problems: Sequence[Condition]) -> str:
 
 
 def _without_writer(problems: Sequence[Condition]) -> str:
-    remedy = f"{problems[0].remedy}; --force switches over anyway"
+    remedy = f"{problems[0].advice.text}; --force switches over anyway"
     return f"applications would be unable to write after a switchover: {_evidence(problems)}; {remedy}"
 
 

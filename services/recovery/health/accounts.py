@@ -109,10 +109,10 @@ def _changed_since_login(user: ReplicationUser) -> bool:
     return user.password_age_s is not None and user.password_age_s + _ROUNDING_S < (user.connection_age_s or 0)
 
 
-def _unusable(name: str, server: InstanceKey, remedy: str) -> Condition:
+def _unusable(name: str, server: InstanceKey, advice: str) -> Condition:
     cause = "is missing, locked, expired or not privileged, or its plugin is not active"
     evidence = f"replicas could not log in to {server}: account {name} {cause}"
-    return not_ready("replication-account-unusable", evidence, remedy, server)
+    return not_ready("replication-account-unusable", evidence, advice, server)
 
 
 def _password_changed(name: str, source: InstanceKey) -> Condition:

@@ -45,7 +45,7 @@ def unmoved_addresses(reports: Reports, *servers: InstanceKey | None) -> Iterato
             report = reports.get(server, AgentReport())
             if report.silent or address not in report.virtual_ips or any(address in text for text in report.problems):
                 evidence = f"{address} would not move: {server} has no responding agent that can manage it"
-                yield not_ready("virtual-ip-unmanaged", evidence, _remedy(server), server)
+                yield not_ready("virtual-ip-unmanaged", evidence, _advice(server), server)
 
 
 def unreachable_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
@@ -64,10 +64,10 @@ def _addresses(reports: Reports) -> list[str]:
 
 
 def _unreachable(reason: str, evidence: str, server: InstanceKey) -> Condition:
-    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence, _remedy(server), server, critical=True)
+    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence, _advice(server), server, critical=True)
 
 
-def _remedy(server: InstanceKey) -> str:
+def _advice(server: InstanceKey) -> str:
     return f"check agent.toml and `journalctl --unit primacy-agent` on {server.host}"
 
 

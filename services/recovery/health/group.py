@@ -17,8 +17,12 @@ from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
+from services.recovery.core.cluster.earlier_recoveries import RELEASE_OF_BRAKE
+from services.recovery.core.model import advised
 from services.recovery.health.routers import uninformed_routers
 from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
+from services.shared.advice.advice import Advice, by_hand
+from services.shared.advice.convert import advice_from_proto
 from services.shared.registry.items import Registry, author, moment
 
 STALE_AFTER: Final = timedelta(seconds=15)
@@ -29,6 +33,7 @@ not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
 _not_monitored: Final = partial(problem, Condition.TYPE_MONITORED)
 _not_serving: Final = partial(problem, Condition.TYPE_SERVICES)
 
+_QUORUM: Final = by_hand("start or reconnect a majority of the nodes")
 _MEMBER_BLOCKERS: Final = {
     "NO_QUORUM": ("has no contact with a majority of the voters", "check its network"),
     "NO_LEADER": ("knows no leader", "check its network"),
@@ -109,13 +114,13 @@ def member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> Itera
     names = {number: name.removeprefix("BLOCKER_") for name, number in consensus_pb2.Blocker.items()}
     for blocker in status.blockers:
         name = names.get(blocker, "BLOCKED")
-        evidence, remedy = _MEMBER_BLOCKERS.get(name, ("is blocked", "see its log"))
-        yield _not_serving(f"member-{name.lower().replace('_', '-')}", f"consensus on {node} {evidence}", remedy)
+        evidence, advice = _MEMBER_BLOCKERS.get(name, ("is blocked", "see its log"))
+        yield _not_serving(f"member-{name.lower().replace('_', '-')}", f"consensus on {node} {evidence}", advice)
 
 
 def certificate_problems(node: str, expiry_times: Mapping[str, datetime | None], now: datetime) -> Iterator[Condition]:
     """Yield a problem for each file whose certificate expires soon, or cannot be read (None)."""
-    invalid = partial(problem, Condition.TYPE_CERTIFICATES, remedy="replace the file; services need no restart")
+    invalid = partial(problem, Condition.TYPE_CERTIFICATES, advice="replace the file; services need no restart")
     for file, expiry in expiry_times.items():
         if expiry is None:
             yield invalid("certificate-unreadable", f"{file} on {node} has no readable certificate")
@@ -136,7 +141,7 @@ def group_conditions(
     """
     no_quorum = _quorum_problem(view, leader)
     problems = [
-        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, no_quorum.remedy)) if no_quorum else ()),
+        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, _QUORUM)) if no_quorum else ()),
         *_coverage_problems(view, cluster_ids),
         *_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
@@ -159,13 +164,11 @@ def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
     status = view.status
     if status is None:
         down = service_down(view.local.node, "consensus")
-        return problem(Condition.TYPE_QUORUM, down.reason, down.evidence, down.remedy, unknown=True)
+        return problem(Condition.TYPE_QUORUM, down.reason, down.evidence, advice_from_proto(down.advice), unknown=True)
     if leader and status.quorum_have >= status.quorum_need:
         return None
     evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
-    return problem(
-        Condition.TYPE_QUORUM, "no-quorum", evidence, "start or reconnect a majority of the nodes", critical=True
-    )
+    return problem(Condition.TYPE_QUORUM, "no-quorum", evidence, _QUORUM, critical=True)
 
 
 def _coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterator[Condition]:
@@ -174,15 +177,16 @@ def _coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterato
             f"data center {lost.name} is lost: {lost.unreachable_count} of {lost.server_count} servers do not respond"
         )
         yield _not_monitored(DATA_CENTER_LOST, evidence, "check the power and the network there", critical=True)
-    node, remedy = view.local.node, "add a server with `primacy discover HOST:PORT`"
+    node, advice = view.local.node, "add a server with `primacy discover HOST:PORT`"
     if not cluster_ids:
-        yield _not_monitored("no-clusters", f"{node} knows no cluster", remedy, unknown=True)
+        yield _not_monitored("no-clusters", f"{node} knows no cluster", advice, unknown=True)
     for report in filter(None, view.peers.values()):
         if missing := set(report.checked_cluster_ids).difference(cluster_ids):
             evidence = f"{report.node} manages cluster {min(missing)}, which {node} does not know"
-            yield _not_monitored("cluster-missing", evidence, remedy, unknown=True)
+            yield _not_monitored("cluster-missing", evidence, advice, unknown=True)
     if view.blindness is not None:
-        yield _not_monitored(view.blindness.reason, view.blindness.evidence, view.blindness.remedy, unknown=True)
+        cause = view.blindness
+        yield _not_monitored(cause.reason, cause.evidence, advice_from_proto(cause.advice), unknown=True)
 
 
 def _automation_problems(
@@ -190,10 +194,10 @@ def _automation_problems(
 ) -> Iterator[Condition]:
     if (switch := registry.recoveries_off) is not None:
         evidence = f"automatic recoveries are switched off by {author(switch.written)}"
-        yield not_ready("recoveries-off", evidence, "`primacy setting set recoveries on --reason WHY`")
+        yield not_ready("recoveries-off", evidence, Advice.of(advised.enable_recoveries()))
     if paused_until is not None:
         evidence = f"after too many automatic recoveries, further ones are paused until {moment(paused_until)}"
-        yield not_ready("brake", evidence, "check them, then run `primacy acknowledge --all --reason WHY`")
+        yield not_ready("brake", evidence, RELEASE_OF_BRAKE)
     if not any(report.holds_lease for report in view.reports):
         evidence = "no node is known to hold the lease that a recovery needs"
         yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)
@@ -216,8 +220,8 @@ def _differences(reports: Sequence[NodeReport]) -> Iterator[Condition]:
         comparable = first.applied_index == second.applied_index and first.state_digest and second.state_digest
         if comparable and first.state_digest != second.state_digest:
             evidence = f"{first.node} and {second.node} have applied the same log entries, but their states differ"
-            remedy = "keep copies of both stores, and replace the member that differs from the majority"
-            yield _not_serving("states-differ", evidence, remedy, critical=True)
+            advice = "keep copies of both stores, and replace the member that differs from the majority"
+            yield _not_serving("states-differ", evidence, advice, critical=True)
         if first.version != second.version:
             evidence = f"{first.node} runs version {first.version}, {second.node} runs {second.version}"
             yield problem(Condition.TYPE_VERSIONS, "versions-differ", evidence, "complete the upgrade")

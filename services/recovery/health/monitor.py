@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
@@ -22,9 +22,10 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.advice import Problem
+from services.recovery.core.cluster.decision import Wait
 from services.recovery.core.cluster.standbys import standbys_of
-from services.recovery.core.model.finding import BlockedFinding, BlockerKind
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.health import readiness
 from services.recovery.health.agents import Reports, agent_problems, agents_summary
@@ -33,7 +34,7 @@ from services.recovery.health.lag_history import LagHistory, highest_lag
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.routers import doubtful_routes, misrouted
 from services.recovery.health.story import ClusterFacts, story_of
-from services.recovery.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
+from services.recovery.health.verdict import analysed_conditions, causes_of, cluster_health, dated, fleet_health
 from services.recovery.messages.convert import (
     closure_to_proto,
     pause_to_proto,
@@ -43,6 +44,8 @@ from services.recovery.messages.convert import (
     roles_to_proto,
     standby_to_proto,
 )
+from services.shared.advice.advice import Advice
+from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.mapping import duration_to_proto, time_to_proto
@@ -64,7 +67,6 @@ _CPU_SHARE, _CPU_BURST_S = 0.05, 0.5
 _REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
 """Interval of rehearsals while only positions change: the least one, and that of a large fleet."""
 _MOST_UNREAD: Final = 120
-_IN_PROGRESS: Final = (BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +111,9 @@ class HealthMonitor:
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
         self._held: Mapping[str, Sequence[BlockedFinding]] = {}
         """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
-        self._remedies: Mapping[str, Mapping[str, str]] = {}
+        self._waits: Mapping[str, Sequence[Wait]] = {}
+        self._unadvised: dict[str, None] = {}
+        """Clusters whose advice was not rehearsed, because a failover was running."""
         self._agents: Mapping[str, Reports] = {}
         self._routes: Mapping[str, Sequence[RouterReport]] = {}
         self._assessed: dict[str, object] = {}
@@ -144,6 +148,19 @@ class HealthMonitor:
         samples = self._lags[cluster_id].samples()
         return [pb.LagSample(begin_time=time_to_proto(begin), lag=duration_to_proto(lag)) for begin, lag in samples]
 
+    async def advise(self, problems: Sequence[tuple[str, Problem]]) -> list[Advice]:
+        """Return the advice for problems, each with the ID of its cluster; empty = that of its server."""
+        advice = []
+        for named, problem in problems:
+            server = self._state.snapshot.at(problem.server)
+            cluster_id = named or (server.cluster_id if server is not None else "")
+            if cluster_id in self.clusters and not self._state.is_failing_over(self._now()):
+                advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
+            else:
+                advice.append(problem.manual)
+            await asyncio.sleep(0)
+        return advice
+
     def end_watches(self) -> None:
         self._watchers.end()
 
@@ -176,7 +193,7 @@ class HealthMonitor:
 
         removed = sorted(self.clusters.keys() - evidence.keys())
         for cluster_id in removed:
-            for table in (self.clusters, self._assessed, self._rehearsed, self._waiting, self._lags):
+            for table in (self.clusters, self._assessed, self._rehearsed, self._waiting, self._unadvised, self._lags):
                 table.pop(cluster_id, None)
         for cluster_id in due:
             self._assessed.pop(cluster_id, None)
@@ -198,7 +215,7 @@ class HealthMonitor:
         self._budget_time_s = now_s
         pending = (key for key in self._assessed if self.clusters[key].verdict == pb.VERDICT_PENDING)
         failing = (key for key in self._assessed if self.clusters[key].story.writes == pb.Story.WRITES_FAIL)
-        for queue in (self._waiting if self._budget_s > 0 else (), pending, failing, self._assessed):
+        for queue in (self._waiting if self._budget_s > 0 else (), self._unadvised, pending, failing, self._assessed):
             yield from islice(queue, _TURNS_PER_TICK)
 
     def _assess_group(self, topology: TopologySnapshot) -> list[Condition]:
@@ -208,7 +225,9 @@ class HealthMonitor:
         conditions = group_conditions(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
         obstacles = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
         if (blindness := view.blindness) is not None:
-            obstacles.append(not_ready(blindness.reason, blindness.evidence, blindness.remedy, unknown=True))
+            obstacles.append(
+                not_ready(blindness.reason, blindness.evidence, advice_from_proto(blindness.advice), unknown=True)
+            )
         observers = [
             Observer(name, ObserverStanding.AGREES if report and report.has_readings else ObserverStanding.SILENT)
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
@@ -222,15 +241,13 @@ class HealthMonitor:
         self._routes = doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self._held = held = defaultdict[str, list[BlockedFinding]](list)
-        self._remedies = remedies = defaultdict[str, dict[str, str]](dict)
+        self._waits = waits = defaultdict[str, list[Wait]](list)
         for wait in self._app.waits:
             if wait.is_alarm:
                 blocked[wait.blocked.cluster_id].append(wait.on_leader)
-                is_unconfirmed = wait.action is not None and wait.action.kind in (None, RecoveryKind.RECONNECT)
-                if not is_unconfirmed and wait.on_leader.blocker not in _IN_PROGRESS:
+                if wait.is_held:
                     held[wait.blocked.cluster_id].append(wait.on_leader)
-            if wait.has_remedy and wait.on_leader.blocker is not BlockerKind.NOT_LEADER:
-                remedies[wait.blocked.cluster_id][str(wait.blocked.instance)] = wait.on_leader.unblocks
+            waits[wait.blocked.cluster_id].append(wait)
         self._agents = agents = defaultdict[str, dict[InstanceKey, pb.AgentReport]](dict)
         for key, report in self._app.node.agents.reports().items():
             agents[topology.instances[key].cluster_id][key] = copy(report)
@@ -247,7 +264,7 @@ class HealthMonitor:
             self._logins.get(cluster_id),
             self._rebuild_obstacles.get(cluster_id),
             self._blocked.get(cluster_id),
-            self._remedies.get(cluster_id),
+            [wait.on_leader for wait in self._waits.get(cluster_id, ())],
             self._agents.get(cluster_id),
             self._routes.get(cluster_id),
         )
@@ -283,7 +300,7 @@ class HealthMonitor:
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
-        analysed = [with_remedy(condition, self._remedies.get(cluster_id, {})) for condition in analysed]
+        analysed = self._with_advice(cluster_id, analysed, earlier)
         name = state.lasting_alias(cluster_id, discovered.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")
@@ -311,9 +328,34 @@ class HealthMonitor:
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
-        facts = ClusterFacts(cluster, policy, history, self._held.get(cluster_id, ()), now)
+        rejoining = self._app.decisions.rejoining(cluster_id) if cluster.replaced else ()
+        facts = ClusterFacts(cluster, policy, history, self._held.get(cluster_id, ()), now, rejoining)
         health.story.CopyFrom(story_of(health, facts))
         return health
+
+    def _with_advice(
+        self, cluster_id: str, conditions: list[Condition], earlier: Sequence[Condition]
+    ) -> list[Condition]:
+        """Return the conditions of analysis with what primacy can do. During a failover, they keep their advice."""
+        self._unadvised.pop(cluster_id, None)
+        if not any(cause.instance for cause in causes_of(conditions)):
+            return conditions
+        conditions = deepcopy(conditions)
+        causes = [cause for cause in causes_of(conditions) if cause.instance]
+        if self._state.is_failing_over(self._now()):
+            self._unadvised[cluster_id] = None
+            known = {(cause.type, cause.reason, cause.instance): cause.advice for cause in causes_of(earlier)}
+            for cause in causes:
+                cause.advice.CopyFrom(known.get((cause.type, cause.reason, cause.instance), cause.advice))
+            return conditions
+        problems = [
+            Problem(cause.reason, InstanceKey.parse(cause.instance), cause.channel, advice_from_proto(cause.advice))
+            for cause in causes
+        ]
+        advised = self._app.decisions.advice_for(cluster_id, problems, self._waits.get(cluster_id, ()))
+        for cause, advice in zip(causes, advised, strict=True):
+            cause.advice.CopyFrom(advice_to_proto(advice))
+        return conditions
 
     def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:
         """Return a valid rehearsal, a new one if the budget allows. A refusal stands until the next rehearsal."""

@@ -15,8 +15,10 @@ from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.registry_gates import Closed
+from services.recovery.core.cluster.remedies import of_no_candidate
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
@@ -26,6 +28,7 @@ from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.health.group import not_ready
 from services.recovery.health.verdict import condition_of
+from services.shared.advice.advice import Advice, RunSql, WaitUntil, by_hand
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -35,7 +38,10 @@ from services.shared.topology.server import GroupMemberState
 _OVERDUE: Final = "drain-overdue"
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NOT_REHEARSED: Final = not_ready(
-    "not-rehearsed", "no failover was rehearsed since the cluster or its policy changed", "wait", unknown=True
+    "not-rehearsed",
+    "no failover was rehearsed since the cluster or its policy changed",
+    Advice.of(WaitUntil("the next rehearsal")),
+    unknown=True,
 )
 _NOT_PUBLISHED: Final = not_ready(
     "no-primary", "the cluster has no published primary", "make exactly one server writable, with a running replica"
@@ -45,14 +51,14 @@ _EXPECTED_BLOCKERS: Final = frozenset({
     BlockerKind.DOWNTIME, BlockerKind.PAUSED, BlockerKind.POLICY,  # Decisions of an operator.
 })  # fmt: skip
 _REASONS: Final = {
-    Harm.REFUSED: ("failover-refused", "`primacy preflight {primary}` shows what to change on {server}"),
+    Harm.REFUSED: ("failover-refused", "correct that on {server}; `primacy preflight {primary}` has the statements"),
     Harm.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or lower the durability"),
     Harm.REPLICA_LOST: (
         "replica-would-be-lost",
-        "`primacy preflight {primary}` shows what to change; a downtime of the replica accepts it",
+        "correct that on the replica, or accept it with a downtime; `primacy preflight {primary}` has the statements",
     ),
 }
-"""The reason and the remedy for each weakness that breaks a promise."""
+"""The reason and the advice for each weakness that breaks a promise."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +106,8 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
 
     crash = plan(situation, side_effects)
     if crash.successor is None:
-        remedy = f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica"
         evidence = f"a failover would be refused, because {crash.refusal_reason}"
-        return DryRun(None, not_ready("failover-refused", evidence, remedy, primary))
+        return DryRun(None, not_ready("failover-refused", evidence, of_no_candidate(primary), primary))
     worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
@@ -134,15 +139,15 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     if silence.successor is not None:
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced, because {silence.refusal_reason}"
-    remedy = "set a strict durability, require a fence by a hook, or relax the loss rule"
-    return not_ready("silent-primary-refused", evidence, remedy, situation.failed)
+    advice = "set a strict durability, require a fence by a hook, or relax the loss rule"
+    return not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
 
 def _broken_promises(failover: Plan, harms: Iterable[Weakness]) -> Iterator[Condition]:
     for harm, server, text in harms:
         if harm in _REASONS and not (harm is Harm.REPLICA_LOST and server in failover.lost_replicas):
-            reason, remedy = _REASONS[harm]
-            yield not_ready(reason, text, remedy.format(primary=failover.failed, server=server), server)
+            reason, advice = _REASONS[harm]
+            yield not_ready(reason, text, advice.format(primary=failover.failed, server=server), server)
 
 
 def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
@@ -153,8 +158,8 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
             evidence = f"a failover to {failover.successor} would leave {replica.key} without a source ({why})"
-            reason, remedy = _REASONS[Harm.REPLICA_LOST]
-            yield not_ready(reason, evidence, remedy.format(primary=failover.failed), replica.key)
+            reason, advice = _REASONS[Harm.REPLICA_LOST]
+            yield not_ready(reason, evidence, advice.format(primary=failover.failed), replica.key)
 
 
 def failover_ready(
@@ -209,7 +214,7 @@ def overdue_drains(work: PlannedWork, now: datetime) -> Iterator[Condition]:
     for server in work.drained:
         if now >= server.end_time:
             evidence = f"{server.endpoint} is still drained by {server.owner} ({server.reason}), longer than planned"
-            yield not_ready(_OVERDUE, evidence, f"`primacy undrain {server.endpoint}`", server.endpoint)
+            yield not_ready(_OVERDUE, evidence, Advice.of(advised.undrain(server.endpoint)), server.endpoint)
 
 
 def _acceptance(primary: Instance | None, policy: Policy) -> str:
@@ -235,9 +240,9 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
     for finding in blocked:
         if finding.blocker not in _EXPECTED_BLOCKERS:
             evidence = f"{finding.instance} is not recovered yet: {finding.reason}"
-            yield not_ready(RECOVERY_BLOCKED, evidence, finding.unblocks, finding.instance)
+            yield not_ready(RECOVERY_BLOCKED, evidence, finding.advice, finding.instance)
     for gate in gates:
-        yield not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.unblocks)
+        yield not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.advice)
 
 
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
@@ -251,7 +256,8 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
     problems: dict[str, Condition] = {}
     for report in reversed(reports):
         evidence = f"{report.node} has not checked recovery's account in this cluster yet"
-        unchecked = not_ready("login-unchecked", evidence, "wait, or check that it knows the cluster", unknown=True)
+        advice = Advice.of(WaitUntil("it has")) | by_hand("check that it knows the cluster").when("this lasts")
+        unchecked = not_ready("login-unchecked", evidence, advice, unknown=True)
         problems |= dict.fromkeys(set(cluster_ids).difference(report.checked_cluster_ids), unchecked)
     for report in reversed(reports):
         problems.update(report.login_problems)
@@ -263,32 +269,30 @@ def startup_problem(server: Instance) -> Condition | None:
     if server.settings is None or "read_only=OFF" not in server.settings.startup_options:
         return None
     evidence = f"{server.key} starts writable, so after a restart it may acknowledge commits without a replica"
-    remedy = (
-        "add `read_only = ON` under [mysqld] in its option file;"
-        " then `SET GLOBAL read_only = @@read_only` ends this report without a restart"
-    )
-    return not_ready("starts-writable", evidence, remedy, server.key)
+    end_report = RunSql(server.key, ("SET GLOBAL read_only = @@read_only",), "end this report without a restart")
+    advice = by_hand("add `read_only = ON` under [mysqld] in its option file").then(end_report)
+    return not_ready("starts-writable", evidence, advice, server.key)
 
 
 def login_failed(node: str, server: InstanceKey, error: str) -> Condition:
-    remedy = f"check recovery's account on that server, and its password file on {node}"
-    return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", remedy, server)
+    advice = f"check recovery's account on that server, and its password file on {node}"
+    return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", advice, server)
 
 
 def key_changed(node: str, server: InstanceKey) -> Condition:
     evidence = f"recovery on {node} does not send its password to {server}, whose key is not the pinned one"
-    remedy = f"if the server was rebuilt or got a new key: `primacy server-key delete {server}`"
-    return not_ready("key-changed", evidence, remedy, server)
+    advice = Advice.of(advised.delete_server_key(server), when="the server was rebuilt or got a new key")
+    return not_ready("key-changed", evidence, advice, server)
 
 
 def privileges_missing(server: InstanceKey, privileges: Sequence[str], grant: str) -> Condition:
     evidence = f"recovery's account lacks {', '.join(privileges)} on {server}"
-    return not_ready("privileges-missing", evidence, f"run `{grant}`", server)
+    return not_ready("privileges-missing", evidence, Advice.of(RunSql(server, (grant,))), server)
 
 
-def upstream_password_unusable(node: str, problem: str, remedy: str) -> Condition:
+def upstream_password_unusable(node: str, problem: str, advice: str) -> Condition:
     evidence = f"an import might not continue on a new primary: on {node}, {problem}"
-    return not_ready("upstream-password", evidence, f"on {node}, {remedy}")
+    return not_ready("upstream-password", evidence, f"on {node}, {advice}")
 
 
 def replication_account_missing(node: str, server: InstanceKey) -> Condition:

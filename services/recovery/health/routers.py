@@ -13,7 +13,9 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
+from services.recovery.core.model import advised
 from services.recovery.health.verdict import problem
+from services.shared.advice.advice import Advice, by_hand
 from services.shared.topology.key import InstanceKey
 
 ROUTER_FAILING: Final = "router-failing"
@@ -73,20 +75,22 @@ def _problem(
     report: RouterReport, consequence: str, server: InstanceKey | None = None, *, critical: bool = False
 ) -> Condition:
     name = report.name
+    advice: Advice | str
     match report.state:
         case RouterReport.STATE_REFUSED:
             reason, evidence = "router-refused", f"the credential of the router {name} is refused"
-            remedy = "run `primacy token create haproxy`, and save the token in its --token-file"
+            advice = "run `primacy token create haproxy`, and save the token in its --token-file"
         case RouterReport.STATE_FAILING:
             reason, evidence = ROUTER_FAILING, f"the router {name} {report.error}"
-            remedy = "check that connection from its host, and generate its configuration again if names have changed"
+            advice = "check that connection from its host, and generate its configuration again if names have changed"
         case RouterReport.STATE_NOT_UPDATED:
             reason, evidence = "router-not-updated", f"primacy cannot update {report.error}"
-            remedy = "check its address and account in the settings of recovery, or remove it there"
+            advice = "check its address and account in the settings of recovery, or remove it there"
         case _:
             reason, evidence = "router-silent", f"the router {name} has stopped following the nodes"
-            remedy = f"see the log of HAProxy there; if it is permanently gone: `primacy routing forget {name}`"
-    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence + consequence, remedy, server, critical=critical)
+            forget = Advice.of(advised.forget_router(name), when="it is permanently gone")
+            advice = by_hand("start HAProxy there, or see its log") | forget
+    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence + consequence, advice, server, critical=critical)
 
 
 def _by_name(reports: Iterable[RouterReport]) -> list[list[RouterReport]]:

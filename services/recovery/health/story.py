@@ -7,7 +7,7 @@ the record and the journal know. Ids, timestamps and codes are left out.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
@@ -22,16 +22,19 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.safety.loss import with_actual_loss
+from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
-from services.recovery.health.verdict import PENDING_FOR, cause_of
+from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of
+from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
+from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
-from services.shared.topology.remedy import actions_of
 from services.shared.topology.role import Role
 
 _NEWS_FOR: Final = timedelta(days=1)
@@ -50,7 +53,7 @@ _ORDER: Final = (
     Condition.TYPE_FAILOVER_READY,
 )
 """Of equally severe problems, the one that matters more to applications is told first."""
-_WAIT: Final = "wait a few seconds, because this has just begun and may end by itself"
+_WAIT: Final = by_hand("wait a few seconds, because this has just begun and may end by itself")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +64,7 @@ class ClusterFacts:
         policy: That of its primary, which may differ from that of the cluster.
         history: Its recoveries in the journal, oldest first.
         blocked: The recoveries that writes or a failover depend on, and that wait for an operator or a gate.
+        rejoining: The servers that are down, and whose rejoin has passed its rehearsal.
     """
 
     cluster: Cluster
@@ -68,6 +72,7 @@ class ClusterFacts:
     history: Sequence[Recovery]
     blocked: Sequence[BlockedFinding]
     now: datetime
+    rejoining: Collection[InstanceKey] = ()
 
     @property
     def promotion(self) -> Recovery | None:
@@ -143,16 +148,16 @@ class _Present(NamedTuple):
 
 def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
     """Return the story of a cluster, given its six conditions and its rehearsal."""
-    causes = [cause for condition in health.conditions for cause in (condition, *condition.further_causes)]
-    causes = [cause for cause in causes if cause.status != Condition.STATUS_TRUE]
+    causes = causes_of(health.conditions)
     present = _with_closure(_without_writes(health, causes, facts) or _with_writes(health, causes, facts), facts)
     why = dict.fromkeys(sentence for problem in present.why for sentence in problem.sentences)
     story = pb.Story(writes=present.writes, now=present.now, why=why)
     _add_to_do(story, health, present.by_urgency, facts)
     _add_earlier(story, facts)
-    if story.writes == pb.Story.WRITES_WORK and facts.policy.rebuild_automatically:
+    if story.writes == pb.Story.WRITES_WORK:
         down = (cause.instance for cause in causes if not cause.accepted and _is_about_down(cause, facts))
-        story.rejoining.extend(sorted({server for server in down if _will_rejoin(server, facts)}))
+        promised = {server for server in down if _will_rejoin(server, facts) and _would_be_cloned(server, facts)}
+        story.rejoining.extend(sorted(promised))
     return story
 
 
@@ -323,7 +328,7 @@ def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts) -
     sentence, name = _down_sentence(down, facts), facts.name(InstanceKey.parse(cause.instance))
     if _will_rejoin(cause.instance, facts):
         # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.
-        promise = Sentence.WILL_REJOIN if facts.policy.rebuild_automatically else Sentence.MAY_REJOIN
+        promise = Sentence.WILL_REJOIN if _would_be_cloned(cause.instance, facts) else Sentence.MAY_REJOIN
         return _Problem([sentence, promise(server=name)], cause, is_optional=cause.severity != SEVERITY_CRITICAL)
     if _may_have_last_writes(cause.instance, facts):
         return _Problem([sentence, Sentence.KEEP_DATA(server=name)], cause)
@@ -338,9 +343,14 @@ def _may_have_last_writes(endpoint: str, facts: ClusterFacts) -> bool:
 
 def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
     """Return whether a server that is down becomes a replica without an operator, once it runs again."""
-    policy = facts.policy
-    is_allowed = policy.rejoin_automatically and policy.mode is Mode.ACT and not facts.cluster.is_paused(facts.now)
-    return is_allowed and facts.is_replaced(endpoint) and not _may_have_last_writes(endpoint, facts)
+    is_rehearsed = InstanceKey.parse(endpoint) in facts.rejoining
+    return is_rehearsed and facts.is_replaced(endpoint) and not _may_have_last_writes(endpoint, facts)
+
+
+def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:
+    """Return whether a rebuild can be promised, too. A hook cannot be rehearsed, and its restart ends the fence."""
+    server = facts.down(endpoint)
+    return facts.policy.rebuild_automatically and server is not None and is_cloned(dialect_of(server), facts.policy)
 
 
 def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
@@ -407,37 +417,31 @@ def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem
 
 def _add_to_do(story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_Problem], facts: ClusterFacts) -> None:
     """Add the advice of the most urgent problem that needs an operator. A critical cluster always gets some."""
-    required = [_actions(problem, facts) for problem in by_urgency if not problem.is_optional]
+    required = [_advice(problem, facts) for problem in by_urgency if not problem.is_optional]
     if health.verdict == pb.VERDICT_CRITICAL:
-        required.append(_actions(_Problem((), facts.running or cause_of(health.conditions)), facts))
-    if actions := min(filter(None, required), key=lambda actions: actions[0] == _WAIT, default=None):
-        story.action, *alternatives = actions
+        required.append(_advice(_Problem((), facts.running or cause_of(health.conditions)), facts))
+    if advice := min(filter(None, required), key=lambda advice: advice == _WAIT, default=NO_ADVICE):
+        story.action = advice.options[0].text
     else:
-        alternatives = [action for problem in by_urgency for action in _actions(problem, facts)]
-    story.alternatives.extend(alternatives)
+        for problem in by_urgency:
+            advice |= _advice(problem, facts)
+    if advice:
+        story.advice.CopyFrom(advice_to_proto(advice))
 
 
-def _actions(problem: _Problem, facts: ClusterFacts) -> list[str]:
-    """Return what an operator can do about a problem, the recommended action first."""
+def _advice(problem: _Problem, facts: ClusterFacts) -> Advice:
     cause = problem.source
     if cause is None:
-        return []
+        return NO_ADVICE
     if isinstance(cause, Recovery):
-        return [_WAIT if cause.end_time else "wait until it has ended"]
+        return _WAIT if cause.end_time else Advice.of(WaitUntil("it has ended"))
     if isinstance(cause, BlockedFinding):
-        return actions_of(cause.unblocks)
-    server = cause.instance
-    if _rejoin_error(cause, facts):
-        return [f"remove that cause; then `primacy rejoin {server}`"]
-    if _is_about_down(cause, facts) and facts.is_replaced(server):
-        if problem.is_optional:
-            return [f"if it is permanently gone: `primacy forget {server}`"]
-        if not _may_have_last_writes(server, facts) and not _will_rejoin(server, facts):
-            return [f"start mysqld at {server}; then `primacy rejoin {server}`"]
-        return (
-            actions_of(cause.remedy) if cause.reason == "server-down" else [f"start mysqld at {server} with its data"]
-        )
-    return [_WAIT] if cause.pending and cause.reason != _HOLD else actions_of(cause.remedy)
+        return cause.advice
+    advice = advice_from_proto(cause.advice)
+    if _is_about_down(cause, facts) and facts.is_replaced(cause.instance):
+        return Advice(tuple(option for option in advice.options if option.condition or not problem.is_optional))
+    is_passing = cause.pending and cause.reason != _HOLD and not _rejoin_error(cause, facts)
+    return _WAIT if is_passing else advice
 
 
 # Earlier.

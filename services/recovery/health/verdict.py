@@ -5,7 +5,7 @@ A problem is a `Condition` that is not true. Messages are shared, so no function
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -13,6 +13,8 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, SEVERITY_WARNING, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.topology.key import InstanceKey
 
 PENDING_FOR: Final = timedelta(seconds=5)
@@ -22,6 +24,7 @@ _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 _MOST_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
+_FIRST_REPORT: Final = Advice.of(WaitUntil("it has")) | by_hand("see the log of analysis").when("this lasts")
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
     Condition.TYPE_WRITABLE,
@@ -35,20 +38,20 @@ def problem(
     condition_type: Condition.Type.ValueType,
     reason: str,
     evidence: str,
-    remedy: str,
+    advice: Advice | str,
     instance: InstanceKey | None = None,
     *,
     critical: bool = False,
     unknown: bool = False,
 ) -> Condition:
-    """Return a condition that is false, or that lacks evidence if `unknown`."""
+    """Return a condition that is false, or that lacks evidence if `unknown`. Advice as a text is work by hand."""
     condition = Condition(
         type=condition_type,
         status=Condition.STATUS_UNKNOWN if unknown else Condition.STATUS_FALSE,
         severity=SEVERITY_CRITICAL if critical else SEVERITY_WARNING,
         reason=reason,
         evidence=evidence,
-        remedy=remedy,
+        advice=advice_to_proto(by_hand(advice) if isinstance(advice, str) else advice),
     )
     if instance is not None:
         condition.instance = str(instance)
@@ -135,20 +138,17 @@ def analysed_conditions(
     """
     by_type = {condition.type: condition for condition in reported if blindness is None}
     why = (
-        ("not-analysed", "analysis has not reported on this cluster", "wait, or see the log of analysis")
+        ("not-analysed", "analysis has not reported on this cluster", _FIRST_REPORT)
         if blindness is None
-        else (blindness.reason, blindness.evidence, blindness.remedy)
+        else (blindness.reason, blindness.evidence, advice_from_proto(blindness.advice))
     )
     return [by_type.get(kind) or dated(problem(kind, *why, unknown=True), earlier, now) for kind in OF_ANALYSIS]
 
 
-def with_remedy(condition: Condition, remedies: Mapping[str, str]) -> Condition:
-    """Return a problem of analysis with the remedy of the decision, if that has one for its server (`host:port`)."""
-    if condition.type == Condition.TYPE_MONITORED or condition.instance not in remedies:
-        return condition
-    advised = deepcopy(condition)
-    advised.remedy = remedies[condition.instance]
-    return advised
+def causes_of(conditions: Iterable[Condition]) -> list[Condition]:
+    """Return the conditions that are not true, each followed by its further causes."""
+    unmet = (condition for condition in conditions if condition.status != Condition.STATUS_TRUE)
+    return [cause for condition in unmet for cause in (condition, *condition.further_causes)]
 
 
 def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:

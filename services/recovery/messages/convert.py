@@ -57,12 +57,11 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.operations import Operation, Operations, Wait, sql_of
+from services.shared.advice.convert import advice_from_proto
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
-from services.shared.registry.policy import (
-    policy_to_proto,
-)
+from services.shared.registry.policy import policy_to_proto
 from services.shared.runtime.mapping import (
     Pair,
     convert_with,
@@ -176,7 +175,7 @@ change_plan_to_proto = mapping(
     ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("recovery_id", "state", "error")
 )[0]
 _plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers": ""})[0]
-mapping(GateState, pb.PassedGate, names={"unblocks": ""})
+mapping(GateState, pb.PassedGate, names={"advice": ""})
 mapping(Acknowledgement, policy_pb2.Acknowledgement, names={"time": "acknowledge_time"})
 _recovery_to_proto, _recovery_from_proto = mapping(
     Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid", "expected_version": ""}
@@ -485,7 +484,7 @@ def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
         evidence_time=time_from_proto(message.evidence_time) if message.HasField("evidence_time") else None,
         calls_for_recovery=message.actionable or message.registered or bool(message.recovery),
         observation=Observation([_observer(observer) for observer in message.observers], message.observers_waiting),
-        way_out=message.way_out,
+        advice=advice_from_proto(message.advice),
         co_primary=message.instance_type == analysis_pb2.INSTANCE_TYPE_CO_PRIMARY,
         connection_test_time=time_from_proto(message.connection_test_time)
         if message.HasField("connection_test_time")

@@ -10,15 +10,18 @@ from typing import Any, Final
 
 from google.protobuf import duration_pb2
 from google.protobuf.message import Message
+from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
-from primacy.recovery.v1 import policy_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from services.recovery.core.cluster.advice import Problem
 from services.recovery.core.cluster.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
+from services.shared.advice.convert import advice_from_proto
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import duration_from_proto
@@ -32,6 +35,8 @@ _LONGEST_CHANNEL: Final = 64
 
 
 Timed = pb.StartRecoveryRequest | pb.StartFailoverRequest | pb.StartSwitchoverRequest
+
+_MOST_FINDINGS: Final = 100
 
 
 def timeout_from_proto(message: Timed) -> timedelta | None:
@@ -183,3 +188,19 @@ def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry
         recovery_id=given.get("recovery_id", ""), cluster_id=request.cluster, failed=given.get("instance")
     )
     return registry_pb2.Written(owner=given["owner"], reason=given["reason"]), selection
+
+
+def problems_from_request(request: health_pb2.AdviseRequest) -> list[tuple[str, Problem]]:
+    """Return the problem of each finding, with the ID of its cluster; raise `InvalidField`."""
+    if len(request.findings) > _MOST_FINDINGS:
+        raise InvalidField("findings", f"has more than {_MOST_FINDINGS} entries")
+    try:
+        return [(finding.cluster_id, _problem_of(finding)) for finding in request.findings]
+    except (ValueError, OverflowError):
+        raise InvalidField("findings", "has an unknown kind, or advice with an invalid endpoint or time") from None
+
+
+def _problem_of(finding: analysis_pb2.Finding) -> Problem:
+    code = analysis_pb2.FindingKind.Name(finding.kind).removeprefix("FINDING_KIND_").lower().replace("_", "-")
+    server = key_from_request(finding.instance, "findings.instance")
+    return Problem(code, server, finding.channel, advice_from_proto(finding.advice))

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
 from typing import Any, Final
 
+from google.protobuf.json_format import MessageToDict
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.registry.items import Scope, author, scopes_of
@@ -166,6 +167,11 @@ def stored_policy(**values: Any) -> pb.Policy:
     for name in FIELDS.keys() - values.keys():
         stored.ClearField(name)  # type: ignore[arg-type]  # `mapping` has checked the names.
     return stored
+
+
+def policy_json(**values: Any) -> dict[str, Any]:
+    """Return `stored_policy` in protobuf JSON."""
+    return MessageToDict(stored_policy(**values), preserving_proto_field_name=True)
 
 
 def effective_policy(

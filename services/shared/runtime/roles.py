@@ -76,7 +76,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill",
         _A: "AddServer",
     },
-    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth", _O: "ForgetRouter"},
+    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth Advise", _O: "ForgetRouter"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {

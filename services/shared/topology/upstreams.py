@@ -92,11 +92,6 @@ def described(channel: ReplicationChannel) -> str:
     return f"the {name} from {channel.endpoint}"
 
 
-def command_for(verb: str, cluster: object, channel: ReplicationChannel) -> str:
-    """Return `primacy upstream VERB` for a channel, as remedies quote it."""
-    return f"`primacy upstream {verb} {cluster}{channel_option(channel.name)}`"
-
-
 def channel_option(name: str) -> str:
     """Return what follows the argument of a command to select a channel."""
     return f" --channel {shlex.quote(name)}" if name else ""

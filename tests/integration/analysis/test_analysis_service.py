@@ -209,9 +209,9 @@ async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
     (explanation,) = response.explanations
     assert [rule.kind for rule in explanation.rules if rule.decides] == [pb.FINDING_KIND_DEAD_PRIMARY]
     (suppression,) = explanation.suppressions
-    assert (suppression.name, suppression.remedy) == (
+    assert (suppression.name, suppression.advice.text) == (
         "downtime",
-        "wait until the downtime ends, or start a recovery by hand",
+        "wait until the downtime ends; or start a recovery by hand",
     )
 
 

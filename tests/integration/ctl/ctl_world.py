@@ -197,6 +197,9 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
         async def GetHealth(self, request: Any, _: Any) -> health_pb2.GetHealthResponse:
             return node.answer(f"GetHealth{request.page_token}", request)  # type: ignore[no-any-return]
 
+        async def Advise(self, request: Any, _: Any) -> health_pb2.AdviseResponse:
+            return health_pb2.AdviseResponse(advice=[finding.advice for finding in request.findings])
+
     health_pb2_grpc.add_HealthServiceServicer_to_server(Health(), server.grpc)  # type: ignore[abstract]
     recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(Servicer(), server.grpc)  # type: ignore[abstract]
     topology_pb2_grpc.add_TopologyServiceServicer_to_server(_all_methods(node, topology_pb2.DESCRIPTOR), server.grpc)

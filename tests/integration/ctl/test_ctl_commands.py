@@ -117,7 +117,7 @@ async def test_topology_draws_the_tree_speaks_json_and_configures_haproxy() -> N
 
 async def test_preflight_tells_by_its_code_whether_a_failover_would_break() -> None:
     def answer(severity: analysis_pb2.AdviceSeverity.ValueType) -> analysis_pb2.PreflightResponse:
-        advice = analysis_pb2.Advice(severity=severity, instance=P, check="log_bin", problem="log_bin = OFF")
+        advice = analysis_pb2.PreflightAdvice(severity=severity, instance=P, check="log_bin", problem="log_bin = OFF")
         return analysis_pb2.PreflightResponse(advice=[advice], read=[P, R], check_count=40)
 
     async with one_node(Preflight=answer(analysis_pb2.ADVICE_SEVERITY_CRITICAL)) as node:

@@ -125,7 +125,7 @@ async def preflight(discovery: Discovery) -> pb.PreflightResponse:
     return report(*inspection_from_proto(inspection, ClusterContext(utc_now())))
 
 
-def checks(fleet: Fleet, name: str, found: Iterable[pb.Advice]) -> set[str]:
+def checks(fleet: Fleet, name: str, found: Iterable[pb.PreflightAdvice]) -> set[str]:
     return {each.check for each in found if key_from_proto(each.instance).port == fleet[name].port}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
@@ -16,9 +17,15 @@ from playwright.async_api import Browser, Page, expect
 from primacy.consensus.v1 import journal_pb2, primary_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
+from services.analysis.core.checks.outages import discovery_of
 from services.gateway.rpc import Method, public_methods
+from services.recovery.core.model import advised
+from services.shared.advice.advice import Advice, Request
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import Mode
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_from_proto
+from services.shared.topology.key import InstanceKey
 from tests.support.browser import chromium
 from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.lab.ports import ports_in_a_row
@@ -289,41 +296,44 @@ def _accepting(node: ScriptedNode) -> ScriptedNode:
     return node
 
 
-_REPLICA = "shop-2.prod.example.net:3306"
-_REMEDIES = {
-    "acknowledge --all --reason WHY": "Acknowledge",
-    f"failover shop --to {_REPLICA}": "StartFailover",
-    f"recover {_REPLICA}": "StartRecovery",
-    f"rejoin {_REPLICA}": "StartRejoin",
-    f"discover {_REPLICA}": "Discover",
-    f"forget {_REPLICA}": "ForgetMembers",
-    "resume shop": "ResumeCluster",
-    f"replication skip {_REPLICA}": "SkipTransaction",
-    f"errant inject {_REPLICA}": "InjectEmpty",
-    f"semi-sync {_REPLICA} --replica on": "SetSemiSync",
-    "downtime end shop": "EndDowntime",
-    "policy set shop --mode act --reason WHY": "SetPolicy",
-}
+_REPLICA = InstanceKey("shop-2.prod.example.net", 3306)
 
 
-async def test_remedies_are_buttons_and_names_lack_their_common_domain(page: Page) -> None:
+def _advised(cluster_id: str) -> list[Request]:
+    return [
+        advised.acknowledge_all(),
+        advised.failover(_REPLICA, "dr"),
+        advised.recover(_REPLICA),
+        advised.rejoin(_REPLICA),
+        advised.rebuild(_REPLICA, from_primary=True),
+        discovery_of(_REPLICA),
+        advised.forget(_REPLICA),
+        advised.resume("shop"),
+        advised.skip_transaction(_REPLICA, "import"),
+        advised.stop_waiting_for_replicas(_REPLICA),
+        advised.end_downtime(Scope(cluster_id), "shop"),
+        advised.set_policy(Scope(cluster_id), "shop", mode=Mode.ACT),
+    ]
+
+
+async def test_advised_requests_are_buttons_and_names_lack_their_common_domain(page: Page) -> None:
     fleet = cluster_named("shop", 2, domain=".prod.example.net")
     node = _accepting(ScriptedNode(fleet))
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".card.good b")).to_have_text(["shop-1:3306", "shop-2:3306", "shop-3:3306"])
-        commands = (*_REMEDIES, "failover shop --unknown-option")
-        node.find(fleet[0], "it is dead", ", or ".join(f"`primacy {command}`" for command in commands))
-        await expect(page.locator(".problems code")).to_have_count(len(commands))
-        await expect(page.locator(".problems button")).to_have_count(len(_REMEDIES))
-        for command, method in _REMEDIES.items():
-            await page.get_by_title(f"primacy {command}").click()
+        requests = _advised(fleet[0].cluster_id)
+        node.find(fleet[0], "it is dead", Advice.of(*requests, advised.split(_REPLICA)))
+        await expect(page.locator(".problems code")).to_have_count(len(requests) + 1)
+        await expect(page.locator(".problems button")).to_have_count(len(requests))
+        for request in requests:
+            await page.get_by_title(f"primacy {request.command}").click()
             await page.get_by_label("Reason").fill("test")
-            async with page.expect_request(f"**/{method}") as request:
+            async with page.expect_request(f"**/{request.method}") as sent:
                 await page.keyboard.press("Enter")
-            await expect(page.locator("dialog .result"), command).to_have_text("Done.")
+            await expect(page.locator("dialog .result"), request.command).to_have_text("Done.")
             await page.keyboard.press("Escape")
-        assert '"mode":"MODE_ACT"},"update_mask":"mode,expireAfter"' in str((await request.value).post_data)
+            assert json.loads(request.body).items() <= json.loads((await sent.value).post_data or "").items()
 
 
 async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:

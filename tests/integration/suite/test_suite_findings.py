@@ -8,8 +8,9 @@ from pathlib import Path
 import grpc
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.recovery.v1 import policy_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc, policy_pb2, recovery_pb2
 
+from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import key_from_proto
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
@@ -50,7 +51,8 @@ async def finds(
     )
     assert finding is not None
     assert finding.severity
-    assert finding.remedy
+    health = health_pb2_grpc.HealthServiceStub(node.channel(Service.RECOVERY))
+    assert (await health.Advise(health_pb2.AdviseRequest(findings=[finding]), timeout=5)).advice[0].options
     return finding
 
 

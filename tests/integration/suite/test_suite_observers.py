@@ -64,7 +64,7 @@ async def nobody_acts_and_all_say_why(
         return blocked
 
     blocked = await eventually(held_back, within=45, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs)
-    assert "--without act" in blocked.unblocks
+    assert "--without act" in blocked.advice.text
 
     for node in suite.nodes:
         await eventually(lambda node=node: disagrees(node), within=20, message=suite.logs)  # type: ignore[misc]

@@ -60,8 +60,8 @@ async def rotate_password(suite: Suite, fleet: Fleet, directory: Path) -> None:
     await asyncio.to_thread((directory / f"{user}.password").write_text, "rotated")
     assert "Access denied" in (await expect_readiness(suite, "login-failed")).conditions[-1].evidence
     await fleet.primary.execute(f"REVOKE RELOAD ON *.* FROM {user}", f"ALTER USER {user} IDENTIFIED BY 'rotated'")
-    remedy = (await expect_readiness(suite, "privileges-missing")).conditions[-1].remedy
-    await fleet.primary.execute(remedy.split("`", 1)[1].removesuffix("`"))
+    advice = (await expect_readiness(suite, "privileges-missing")).conditions[-1].advice
+    await fleet.primary.execute(*advice.options[0].steps[0].run_sql.statements)
     await expect_readiness(suite, "")
 
 

@@ -41,7 +41,7 @@ async def remedy(suite: Suite, containing: str) -> str:
 
     async def reason() -> str:
         response = await suite.node(1).recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=5)
-        return next((blocked.reason for blocked in response.blocked if containing in blocked.unblocks), "")
+        return next((blocked.reason for blocked in response.blocked if containing in blocked.advice.text), "")
 
     return await eventually(reason, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
 

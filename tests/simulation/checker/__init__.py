@@ -46,13 +46,13 @@ from tests.simulation.checker.truth import REACTION_S, Truth
 from tests.simulation.checker.waits import Waits
 from tests.simulation.checker.writers import Writers
 from tests.simulation.cluster import Cluster, Write
+from tests.simulation.commands import Command
 from tests.simulation.coverage import Coverage
 from tests.simulation.model.data import Data
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.model.world import World
 from tests.simulation.node import Node
-from tests.simulation.remedies import Command
 
 if TYPE_CHECKING:
     from tests.simulation.agent import Agent

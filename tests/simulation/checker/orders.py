@@ -14,8 +14,8 @@ from datetime import timedelta
 from typing import Final
 
 from services.ctl.failure import Exit
+from tests.simulation.commands import Command
 from tests.simulation.model.world import World
-from tests.simulation.remedies import Command
 
 _SPREAD_S: Final = 0.5
 """How long the leader may take to learn of a committed entry."""

@@ -21,11 +21,11 @@ from tests.simulation.checker.losses import limit_of
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster, Write, has_waiting_write
+from tests.simulation.commands import why_rejected
 from tests.simulation.model.data import Transaction
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.node import Node
-from tests.simulation.remedies import why_not_runnable
 
 _EVIDENCE_S: Final = 20.0
 """How long a verdict may be out of date: the longest pause between two probes of a dead server, and a margin."""
@@ -282,8 +282,8 @@ class Statements:
             self._promised |= {member: cluster.epoch for member in cluster.members if str(member.key) == endpoint}
         if health.verdict == health_pb2.VERDICT_CRITICAL and not health.story.action:
             truth.tally.violate(Violation.USELESS_REMEDY, f'{node} has no action for "{health.story.now}"')
-        for remedy in _remedies_in(health):
-            if problem := why_not_runnable(remedy):
+        for command in _commands_in(health):
+            if problem := why_rejected(command):
                 truth.tally.violate(Violation.USELESS_REMEDY, problem)
 
     def judge_promises(self, cluster: Cluster) -> None:
@@ -324,9 +324,12 @@ def _alarms(nodes: Sequence[Node], cluster: Cluster, kinds: Sequence[int]) -> It
                 yield f"the cluster is whole, but {node} reports {condition.reason}: {condition.evidence}"
 
 
-def _remedies_in(health: health_pb2.ClusterHealth) -> list[str]:
+def _commands_in(health: health_pb2.ClusterHealth) -> list[str]:
     causes = (cause for condition in health.conditions for cause in (condition, *condition.further_causes))
-    return [health.story.action, *health.story.alternatives, *(cause.remedy for cause in causes)]
+    options = (
+        option for advice in (health.story.advice, *(cause.advice for cause in causes)) for option in advice.options
+    )
+    return [step.request.command for option in options for step in option.steps if step.HasField("request")]
 
 
 def is_among(transaction: Transaction, gtid_set: str) -> bool:

@@ -125,6 +125,15 @@ class Api:
         )
         return [finding for finding in response.findings if finding.severity >= analysis_pb2.SEVERITY_WARNING]
 
+    async def advised_findings(self) -> list[analysis_pb2.Finding]:
+        """Return `findings` with the advice of recovery."""
+        findings = await self.findings()
+        asked = [json_format.MessageToDict(finding) for finding in findings]
+        response = await self._call("HealthService/Advise", health_pb2.AdviseResponse(), findings=asked)
+        for finding, advice in zip(findings, response.advice, strict=True):
+            finding.advice.CopyFrom(advice)
+        return findings
+
     async def health(self) -> health_pb2.FleetHealth:
         return (await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())).fleet
 

@@ -12,15 +12,8 @@ from primacy.discovery.v1 import discovery_pb2
 
 from services.analysis import convert
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.description import describe, way_out
-from services.analysis.core.kinds import (
-    Emergency,
-    FindingKind,
-    Notice,
-    NoticeKind,
-    RecoveryClass,
-    Severity,
-)
+from services.analysis.core.description import advice_for, describe
+from services.analysis.core.kinds import Emergency, FindingKind, Notice, NoticeKind, RecoveryClass, Severity
 from services.analysis.core.model import (
     AnalysisLimits,
     FindingChanges,
@@ -32,6 +25,8 @@ from services.analysis.core.model import (
     kind_to_proto,
 )
 from services.analysis.core.replica import InstanceType
+from services.shared.advice.advice import NO_ADVICE, by_hand
+from services.shared.advice.convert import advice_to_proto
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_from_proto, snapshot_to_proto
@@ -103,7 +98,7 @@ def test_every_kind_has_its_message_value_and_the_name_users_know() -> None:
 
 @pytest.mark.parametrize("kind", [kind for kind in FindingKind if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
 def test_out_of_every_finding_leads_a_recovery_or_something_that_is_told(kind: FindingKind) -> None:
-    assert bool(way_out(kind, InstanceKey("db0", 3306))) != kind.actionable
+    assert bool(advice_for(kind, InstanceKey("db0", 3306))) != kind.actionable
 
 
 @pytest.mark.parametrize("kind", FindingKind)
@@ -151,21 +146,21 @@ def test_a_finding_goes_out_whole() -> None:
                 since_time=time_to_proto(at(2)),
             )
         ],
-        remedy="`primacy recover db0:3306` starts its recovery; or `primacy blockers` shows why none starts",
+        advice=advice_to_proto(NO_ADVICE),
         severity=pb.SEVERITY_CRITICAL,
         pending=True,
     )
 
 
 def test_a_notice_goes_out_whole_and_is_an_alarm_once_a_restart_would_be_over() -> None:
-    notice = Notice(NoticeKind.SERVER_DOWN, "c1", PRIMARY, "why", "do this", "a:1", "orders", True, at(2))
+    notice = Notice(NoticeKind.SERVER_DOWN, "c1", PRIMARY, "why", by_hand("do this"), "a:1", "", "orders", True, at(2))
     wanted = pb.Finding(
         cluster_id="c1",
         cluster_alias="orders",
         instance="db0:3306",
         kind=pb.FINDING_KIND_SERVER_DOWN,
         description="why",
-        remedy="do this",
+        advice=advice_to_proto(by_hand("do this")),
         gtid_set="a:1",
         downtimed=True,
         skippable=True,

@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 from services.analysis.core.checks.catalogue import CATALOGUE, PROBLEMS
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity
+from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, code_of
 from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterContext, ClusterView
+from services.recovery.core.cluster.advice import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
 from services.shared.topology.codes import code_for
@@ -67,7 +68,7 @@ def found(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND
     hosts: dict[NoticeKind, list[str]] = {}
     for each in notices(*instances, epoch=epoch, context=context):
         assert each.seen
-        assert each.remedy
+        assert each.advice or code_of(each.kind) in AUTHORS
         assert each.cluster_id == "c1"
         hosts.setdefault(each.kind, []).append(each.instance.host)
     return hosts
@@ -267,14 +268,14 @@ def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     ]
 
 
-@pytest.mark.parametrize(("epoch", "first"), [(1, "`primacy upstream accept"), (0, "give it a replica")])
+@pytest.mark.parametrize(("epoch", "first"), [(1, ""), (0, "give it a replica")])
 def test_upstream_can_be_accepted_only_in_a_cluster_with_a_record(epoch: int, first: str) -> None:
     importer = replace(P, upstreams=(replace(R1.channels[0].from_source(IMPORT.source), name=IMPORT.name),))
 
     reported = check_cluster(ClusterView(replace(CLUSTER, epoch=epoch), (importer,), AROUND))
 
-    (remedy,) = (notice.remedy for notice in reported if notice.kind is A.UPSTREAM_NOT_ACCEPTED)
-    assert remedy.startswith(first)
+    (remedy,) = (notice.advice.text for notice in reported if notice.kind is A.UPSTREAM_NOT_ACCEPTED)
+    assert remedy.partition(",")[0] == first
 
 
 @pytest.mark.parametrize("error", [1045, 2061])
@@ -284,7 +285,7 @@ def test_remedy_for_a_refused_login_of_an_upstream_names_the_password_file(error
 
     reported = check_cluster(ClusterView(cluster, (importer, R1, R2), AROUND))
 
-    (remedy,) = (notice.remedy for notice in reported if notice.kind is A.UPSTREAM_NOT_RUNNING)
+    (remedy,) = (notice.advice.text for notice in reported if notice.kind is A.UPSTREAM_NOT_RUNNING)
     assert "the file upstream-importer" in remedy
 
 
@@ -352,7 +353,6 @@ def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() ->
     )
     (broken,) = [each for each in notices(P, stopped, R2) if each.kind is A.REPLICA_BROKEN]
     assert broken.seen == "its applier has stopped with error 1062: Duplicate entry '7' for key 't.PRIMARY'"
-    assert "primacy replication skip db1:3306" in broken.remedy
 
 
 def test_what_the_decision_table_says_is_not_repeated() -> None:
@@ -381,7 +381,7 @@ def test_a_member_without_the_majority_of_its_group_takes_no_writes() -> None:
     (told,) = notices(replace(P, group=group))
     assert (told.kind, told.instance) == (A.NO_WRITABLE_PRIMARY, PRIMARY)
     assert "majority" in told.seen
-    assert "group_replication_force_members" in told.remedy
+    assert "group_replication_force_members" in told.advice.text
     assert notices(replace(P, group=replace(group, members=(*lost[:2], replace(lost[0], key=R2.key))))) == ()
 
 
@@ -389,21 +389,7 @@ def test_a_server_that_responds_with_an_error_is_not_said_to_be_silent() -> None
     offline = Reading(failure_kind=FailureKind.REFUSED, error="The server is currently in offline mode")
     (down,) = (each for each in notices(P, replace(R1, reading=offline), R2) if each.kind is A.SERVER_DOWN)
     assert down.seen == "it responds, but cannot be read (The server is currently in offline mode)"
-    assert "start mysqld" not in down.remedy
-
-
-def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> None:
-    rewound = replace(P, read_only=True, rewind=Rewind(START, f"{MINE}:5-9"))
-    remedies = {notice.kind: notice.remedy for notice in notices(rewound, R1, R2)}
-    assert remedies[A.NO_WRITABLE_PRIMARY] == "see the finding primary-rewound first"
-    assert "primacy failover" in remedies[A.PRIMARY_REWOUND]
-
-
-def test_failover_is_not_advised_for_a_rewound_server_that_is_not_the_primary() -> None:
-    rewound = replace(FENCED, role=Role.FENCED, rewind=Rewind(START, f"{MINE}:5-9"))
-    (notice,) = (notice for notice in notices(P, R1, rewound) if notice.kind is A.PRIMARY_REWOUND)
-    assert "primacy failover" not in notice.remedy
-    assert "`primacy rebuild db9:3306`" in notice.remedy
+    assert "start mysqld" not in down.advice.text
 
 
 @pytest.mark.parametrize(("role", "is_replaced"), [(Role.DEPOSED, True), (Role.REPLICA, False), (None, False)])
@@ -420,7 +406,6 @@ def test_source_of_the_recorded_primary_is_not_taken_for_the_primary(top: Instan
 
     assert notice.kind is kind
     assert f"primary {'is ' * (top is FORMER)}db1:3306" in notice.seen
-    assert notice.remedy.startswith("`primacy blockers`")
 
 
 def test_a_locked_primary_takes_no_writes() -> None:
@@ -429,11 +414,12 @@ def test_a_locked_primary_takes_no_writes() -> None:
     assert "acknowledgements" in told.seen
 
 
-def test_a_replica_that_still_follows_a_replaced_primary_is_told_to_rejoin() -> None:
+def test_a_replica_that_still_follows_a_replaced_primary_is_reported() -> None:
     gone = replace(FORMER, reading=failed_reading(), role=Role.DEPOSED)
     told = notices(P, gone, R2, a_replica(1, State.FAILING, source=gone.key))
     (left,) = [each for each in told if each.instance == R1.key]
-    assert (left.kind, left.remedy) == (A.REPLICA_NOT_RECEIVING, "`primacy rejoin db1:3306`")
+    assert left.kind is A.REPLICA_NOT_RECEIVING
+    assert "not from the new primary" in left.seen
 
 
 @pytest.mark.parametrize("io_state", [ThreadState.OFF, ThreadState.CONNECTING])
@@ -441,7 +427,7 @@ def test_remedy_for_a_refused_login_begins_with_the_password(io_state: ThreadSta
     (notice,) = notices(P, with_channel(R1, io_state=io_state, io_errno=1045, io_error="Access denied"), R2)
     assert notice.kind is A.REPLICA_NOT_RECEIVING
     assert "1045" in notice.seen
-    assert notice.remedy.startswith("store the current password in its channel")
+    assert notice.advice.text.startswith("store the current password in its channel")
 
 
 BELOW_R1 = a_replica(2, source=R1.key)
@@ -506,14 +492,6 @@ def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primar
     assert {each.instance.host: each.seen.removeprefix("it replicates from ") for each in told} == {
         host: f"{words}: its data is out of date, even if it reports no lag" for host, words in stranded.items()
     }
-    assert all(each.remedy.endswith(f"`primacy rejoin {each.instance}`") for each in told)
-
-
-@pytest.mark.parametrize(("last", "command"), [(5, "rejoin"), (6, "rebuild")])
-def test_stranded_replica_with_lost_transactions_needs_a_rebuild(last: int, command: str) -> None:
-    servers = executed(P, f"{THEIRS}:1-5"), executed(STRANDED, f"{THEIRS}:1-{last}"), R2, FENCED
-    (stranded,) = [notice for notice in notices(*servers) if notice.kind is A.REPLICA_STRANDED]
-    assert stranded.remedy.startswith(f"`primacy {command} db1:3306`")
 
 
 def test_a_replica_of_two_clusters_is_not_stranded_when_only_one_of_them_is_known() -> None:
@@ -576,52 +554,10 @@ def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None
     assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ["0-9-109-110"]
 
 
-def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> None:
-    cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
-    servers = executed(P, f"{THEIRS}:1-5"), R1, replace(executed(FENCED, f"{THEIRS}:1-9"), role=Role.DIVERGED)
-
-    reported = check_cluster(ClusterView(cluster, servers, replace(AROUND, recoveries=[ended()])))
-
-    (remedy,) = (notice.remedy for notice in reported if notice.kind is A.CAN_REJOIN)
-    assert remedy.startswith(f"wait until {P.key} has imported as much; then `primacy rejoin db9:3306`")
-
-
 def test_a_fenced_former_primary_can_rejoin() -> None:
     (told,) = notices(P, R1, replace(FENCED, role=Role.FENCED))
-    assert (told.kind, told.remedy) == (A.CAN_REJOIN, "`primacy rejoin db9:3306`")
+    assert told.kind is A.CAN_REJOIN
     assert f"before {P.key} and has not" in told.seen
-
-
-@pytest.mark.parametrize(
-    ("writer", "purged", "reason"), [(MINE, "", "has lost its own"), (THEIRS, "1-7", "has purged")]
-)
-def test_the_remedy_is_no_rejoin_that_would_be_refused(writer: str, purged: str, reason: str) -> None:
-    former = replace(FENCED, flavor=Flavor.MYSQL, server_uuid=MINE, executed_gtid_set=f"{writer}:1-5")
-    present = replace(
-        P, flavor=Flavor.MYSQL, executed_gtid_set=f"{writer}:1-9", purged_gtid_set=purged and f"{writer}:{purged}"
-    )
-    (notice,) = [notice for notice in notices(present, R1, former) if notice.instance == former.key]
-    assert notice.remedy.startswith("`primacy rebuild db9:3306`")
-    assert reason in notice.remedy
-
-
-@pytest.mark.parametrize(("purged", "advice"), [("1-5", "remove the cause"), ("1-6", "`primacy rebuild db1:3306`")])
-def test_the_remedy_is_no_start_that_the_primary_would_refuse(purged: str, advice: str) -> None:
-    primary = replace(executed(P, f"{THEIRS}:1-9"), purged_gtid_set=f"{THEIRS}:{purged}")
-    replica = with_channel(executed(R1, f"{THEIRS}:1-5"), io_state=ThreadState.OFF, io_errno=13114)
-
-    (notice,) = [notice for notice in notices(primary, replica, R2) if notice.kind is A.REPLICA_BROKEN]
-
-    assert notice.remedy.startswith(advice)
-
-
-def test_replica_that_its_intermediate_source_would_refuse_is_sent_to_the_primary() -> None:
-    source = replace(executed(R1, f"{THEIRS}:1-9"), purged_gtid_set=f"{THEIRS}:1-6")
-    replica = with_channel(executed(BELOW_R1, f"{THEIRS}:1-5"), io_state=ThreadState.OFF, io_errno=13114)
-
-    (notice,) = notices(executed(P, f"{THEIRS}:1-9"), source, replica)
-
-    assert (notice.kind, notice.remedy) == (A.REPLICA_BROKEN, "`primacy rejoin db2:3306`")
 
 
 def test_a_notice_keeps_its_begin_and_a_new_lag_is_no_change() -> None:

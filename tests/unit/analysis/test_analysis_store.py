@@ -16,6 +16,7 @@ from services.analysis.core.changelog import COUNTED, NotWritten, Past, Unwritte
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.analysis.store import CHANGES, LAST, METADATA, SCHEMA_VERSION, ChangelogStore
+from services.shared.advice.advice import by_hand
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
 from tests.support.migrations import assert_migrations_match
@@ -86,7 +87,7 @@ def test_a_later_process_goes_on_where_the_earlier_one_ended(store: ChangelogSto
 
 def test_a_notice_that_has_ended_is_kept_as_well(store: ChangelogStore, url: str) -> None:
     analyst = beginning()
-    broken = Notice(NoticeKind.REPLICA_BROKEN, "c1", PRIMARY, "why", "do this", detect_time=at(2))
+    broken = Notice(NoticeKind.REPLICA_BROKEN, "c1", PRIMARY, "why", by_hand("do this"), detect_time=at(2))
     analyst.changelog.note_ended(broken, at(32))
     flush(analyst, store, 32)
     kept = reopened(url).changes[-1]

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
+from primacy.advice.v1 import advice_pb2
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, primary_pb2, registry_pb2
@@ -30,8 +31,14 @@ from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summ
 from services.ctl.views.registry import standing_lines, why_held_back
 from services.ctl.views.status import NodeStatus, health_lines, nodes_lines
 from services.ctl.views.topology import primaries_lines
+from services.shared.advice.advice import by_hand
+from services.shared.advice.convert import advice_to_proto
 
 NOW = datetime(2026, 1, 31, 12, 0, 0, tzinfo=UTC)
+
+
+def manual(text: str) -> advice_pb2.Advice:
+    return advice_to_proto(by_hand(text))
 
 
 def text(lines: Sequence[Line]) -> str:
@@ -460,7 +467,7 @@ def test_a_finding_beyond_the_decision_table_has_a_severity_a_cause_and_what_fix
         instance=at("p"),
         severity=analysis_pb2.SEVERITY_WARNING,
         description="error 1062",
-        remedy="skip it",
+        advice=manual("skip it"),
         detect_time=ago(60),
     )
     shown = """
@@ -493,14 +500,14 @@ def broken_cluster(name: str) -> health_pb2.ClusterHealth:
     )
     add = partial(cluster.conditions.add, status=Condition.STATUS_FALSE, transition_time=ago(60))
     add(type=Condition.TYPE_WRITABLE, status=Condition.STATUS_TRUE, evidence="p commits")
-    add(type=Condition.TYPE_REPLICATING, reason="replica-broken", evidence="r has stopped", remedy="start it")
+    add(type=Condition.TYPE_REPLICATING, reason="replica-broken", evidence="r has stopped", advice=manual("start it"))
     add(type=Condition.TYPE_FAILOVER_READY, reason="policy", evidence="it only advises", accepted="by ada")
     cluster.story.MergeFrom(
         health_pb2.Story(
             now="writes work.",
             why=["r has stopped.", "s is down."],
             action="start it",
-            alternatives=["wait"],
+            advice=advice_to_proto(by_hand("start it", "wait")),
             earlier="failed over 2 min ago.",
         )
     )
@@ -590,19 +597,19 @@ def test_an_explanation_shows_what_was_seen_by_whom_every_gate_and_what_lifts_a_
             analysis_pb2.Witness(instance=at("p"), valid=True, age=milliseconds(20), seen="it responds"),
             analysis_pb2.Witness(instance=at("r"), seen="lag not known (limit 10 s)"),
         ],
-        suppressions=[analysis_pb2.Suppression(name="downtime", reason="it is in downtime", remedy="its end")],
+        suppressions=[analysis_pb2.Suppression(name="downtime", reason="it is in downtime", advice=manual("its end"))],
     )
     blocked = recovery_pb2.BlockedFinding(
         instance=at("p"),
         blocker=recovery_pb2.BLOCKER_DOWNTIME,
         reason="it is in downtime",
-        unblocks="its end",
+        advice=manual("its end"),
         since_time=ago(2),
         until_time=ago(-60),
         by="ada",
         gates=[
             recovery_pb2.GateState(name="lease", description="node1 leads", open=True),
-            recovery_pb2.GateState(name="downtime", description="it is in downtime", unblocks="its end"),
+            recovery_pb2.GateState(name="downtime", description="it is in downtime", advice=manual("its end")),
         ],
     )
     elsewhere = recovery_pb2.BlockedFinding(instance=at("r"), blocker=recovery_pb2.BLOCKER_POLICY)
@@ -647,10 +654,10 @@ p:3306: dead-primary
 
 def test_a_finding_without_a_recovery_says_what_leads_out_of_it() -> None:
     alone = analysis_pb2.Finding(
-        instance=at("p"), kind=analysis_pb2.FINDING_KIND_PRIMARY_SINGLE_REPLICA_DEAD, way_out="a person"
+        instance=at("p"), kind=analysis_pb2.FINDING_KIND_PRIMARY_SINGLE_REPLICA_DEAD, advice=manual("a person")
     )
     assert text(findings_lines([alone], timedelta(seconds=1), NOW)).endswith("\n  To do: a person")
-    blocked = recovery_pb2.BlockedFinding(instance=at("p"), unblocks="its end")
+    blocked = recovery_pb2.BlockedFinding(instance=at("p"), advice=manual("its end"))
     shown = text(findings_lines([alone], timedelta(seconds=1), NOW, [blocked]))
     assert "its end" in shown, "recovery knows more about it"
     assert "a person" not in shown
@@ -662,7 +669,7 @@ def test_a_finding_without_a_recovery_names_what_keeps_it_from_one() -> None:
         finding=analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_PRIMARY_SINGLE_REPLICA_DEAD),
         suppressions=[
             analysis_pb2.Suppression(
-                name="recovery", reason="primacy does not repair this by itself", remedy="a person"
+                name="recovery", reason="primacy does not repair this by itself", advice=manual("a person")
             )
         ],
     )
@@ -680,7 +687,7 @@ def test_blocker_says_since_when_until_when_by_whom_and_what_lifts_it() -> None:
         orchestrator_code="DeadMaster",
         blocker=recovery_pb2.BLOCKER_DOWNTIME,
         reason="p:3306 is in downtime",
-        unblocks="`primacy downtime end p:3306`",
+        advice=manual("`primacy downtime end p:3306`"),
         since_time=ago(2),
         until_time=ago(-60),
         by="ada",
@@ -729,7 +736,7 @@ def test_standing_says_what_holds_and_who_says_so() -> None:
 def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
     found = analysis_pb2.PreflightResponse(
         advice=[
-            analysis_pb2.Advice(
+            analysis_pb2.PreflightAdvice(
                 severity=analysis_pb2.ADVICE_SEVERITY_WARNING,
                 instance=at("p"),
                 check="sync_binlog",
@@ -777,7 +784,7 @@ unread q:3306  no data
         ),
         pytest.param(
             analysis_pb2.PreflightResponse(
-                read=[at("p")], advice=[analysis_pb2.Advice(severity=analysis_pb2.ADVICE_SEVERITY_WARNING)]
+                read=[at("p")], advice=[analysis_pb2.PreflightAdvice(severity=analysis_pb2.ADVICE_SEVERITY_WARNING)]
             ),
             False,
             id="slow",

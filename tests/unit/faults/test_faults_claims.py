@@ -6,6 +6,10 @@ import math
 
 import pytest
 
+from services.recovery.core.model import advised
+from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
+from services.shared.advice.convert import advice_to_proto
+from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Promotion, Violation, judge_loss, remedy_commands, table_differences
 from tests.support.sites.application import Write
 
@@ -52,16 +56,19 @@ def test_tables_may_differ_only_by_rows_in_transit() -> None:
     ]
 
 
+SERVER = InstanceKey("1.1", 2)
+REJOIN = advised.rejoin(SERVER)
+
+
 @pytest.mark.parametrize(
-    ("remedy", "commands"),
+    ("advice", "commands"),
     [
-        ("primacy read-only 1.1:2 on; then primacy rejoin 1.1:2", ["read-only 1.1:2 on", "rejoin 1.1:2"]),
-        ("primacy replication reattach 1.1:2, or primacy rejoin 1.1:2", ["replication reattach 1.1:2"]),
-        ("primacy recover 1.1:2; `primacy blockers` shows why", ["recover 1.1:2"]),
-        ("remove the cause, then primacy replication start 1.1:2", []),
-        ("primacy plan 1.1:2 shows what a failover would do", []),
-        ("", []),
+        (Advice.of(advised.read_only(SERVER, on=True), REJOIN), ["read-only 1.1:2 on", "rejoin 1.1:2"]),
+        (Advice.of(advised.reattach(SERVER)) | Advice.of(REJOIN), ["replication reattach 1.1:2"]),
+        (by_hand("remove the cause").then(advised.start_replication(SERVER)), []),
+        (Advice.of(advised.adopt(SERVER)), []),
+        (NO_ADVICE, []),
     ],
 )
-def test_only_remedies_that_consist_of_commands_are_run(remedy: str, commands: list[str]) -> None:
-    assert remedy_commands(remedy) == commands
+def test_only_remedies_that_consist_of_commands_are_run(advice: Advice, commands: list[str]) -> None:
+    assert remedy_commands(advice_to_proto(advice)) == commands

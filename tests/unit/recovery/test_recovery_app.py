@@ -20,6 +20,7 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.shared.advice.advice import by_hand
 from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader
@@ -235,7 +236,7 @@ async def test_request_that_finds_nothing_to_act_upon_says_why() -> None:
     node = Node(dead_primary())
     with pytest.raises(NoActionableFinding, match=f"`primacy explain {P}`"):
         await node.app.requests.start(P, "", RecoveryOptions(), "me")
-    unreachable = replace(FINDING, actionable=False, way_out="a replica that responds")
+    unreachable = replace(FINDING, actionable=False, advice=by_hand("a replica that responds"))
     node.node_state.change_findings((unreachable,), (), first=False)
     with pytest.raises(NoActionableFinding, match="to resolve it: a replica that responds"):
         await node.app.requests.start(P, "", RecoveryOptions(), "me")

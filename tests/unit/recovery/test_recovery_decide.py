@@ -219,15 +219,15 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     (wait,) = decision.waits
     assert (wait.row, decision.procedure) == (Row.RIVAL, None)
     assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
-    assert wait.blocked.unblocks.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
-    assert "`primacy split a:3306 --name NEW`" in wait.blocked.unblocks
-    assert decided(UP, BY_HAND, B).waits[0].blocked.unblocks.startswith("`primacy adopt p:3306 --accept-loss`")
+    assert wait.blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
+    assert "`primacy split a:3306 --name NEW`" in wait.blocked.advice.text
+    assert decided(UP, BY_HAND, B).waits[0].blocked.advice.text.startswith("`primacy adopt p:3306 --accept-loss`")
 
 
 def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
     gone = replace(DEAD, reading=replace(DEAD.reading, error_number=errno.ECONNREFUSED))
     (wait,) = decided(gone, DETACHED, role=Role.DEPOSED).waits
-    assert "`primacy adopt a:3306 --accept-loss` gives up" in wait.blocked.unblocks
+    assert "`primacy adopt a:3306 --accept-loss` keeps it, and gives up" in wait.blocked.advice.text
     assert not decided(gone, DETACHED, role=Role.COPYING).waits
     assert not decided(gone, DETACHED, ORPHAN, role=Role.DEPOSED).waits
 
@@ -252,7 +252,7 @@ def test_fork_outlasts_replication_and_reaches_the_replicas_below() -> None:
     record = with_forks(record_of(UP, B, diverged=A), A)
     decision = decided(UP, A, FOLLOWER, record=record, rebuild_automatically=True)
     assert (forks(decision), decision.procedure) == ({"b": (Role.DIVERGED, True)}, None)
-    assert decision.waits[-1].blocked.unblocks.startswith("back it up; then `primacy rebuild a:3306`")
+    assert decision.waits[-1].blocked.advice.text.startswith("back it up; then `primacy rebuild a:3306`")
 
 
 def test_server_that_has_reused_gtids_does_not_rejoin() -> None:
@@ -271,8 +271,8 @@ def test_forked_primary_that_stays_passes_the_fork_to_all_others() -> None:
 def test_rival_stops_a_failover() -> None:
     decision = decided(DEAD, BRANCHED, ORPHAN, findings=(FINDING,))
     assert (decision.procedure, [wait.row for wait in decision.waits]) == (None, [Row.CONTESTED])
-    assert decision.waits[0].blocked.unblocks.startswith("`primacy adopt a:3306 --accept-loss`")
-    assert decided(UP, BRANCHED, B).waits[0].blocked.unblocks.startswith("`primacy rebuild a:3306`")
+    assert decision.waits[0].blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss`")
+    assert decided(UP, BRANCHED, B).waits[0].blocked.advice.text.startswith("`primacy rebuild a:3306`")
 
 
 def test_reading_of_the_primary_from_before_a_claim_makes_no_rival() -> None:
@@ -350,7 +350,7 @@ def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> N
 
 def test_rebuild_needs_the_policy() -> None:
     servers = UP, replace(DETACHED, executed_gtid_set=AHEAD)
-    assert "`primacy rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.unblocks
+    assert "`primacy rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.advice.text
     allowed = decided(*servers, role=Role.DIVERGED, rebuild_automatically=True)
     assert started(allowed) == (Row.REBUILD, RecoveryKind.REBUILD, "a")
 

@@ -14,6 +14,7 @@ from services.recovery.core.cluster.registry_gates import Brake, GateContext, br
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.advice.advice import by_hand
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
@@ -68,7 +69,7 @@ def test_a_policy_that_acts_without_observers_lets_pass_and_what_was_seen_is_tol
 def test_every_gate_tells_how_it_stands_and_a_closed_one_what_opens_it() -> None:
     states = gate_states(replace(FINDING, observation=ALONE), seen(policy=OBSERVE))
     assert [state.name for state in states] == [gate.name for gate in GATES]
-    assert [(state.name, bool(state.unblocks)) for state in states if not state.open] == [
+    assert [(state.name, bool(state.advice)) for state in states if not state.open] == [
         ("policy", True),
         ("observers", True),
     ]
@@ -179,7 +180,7 @@ def test_what_people_agreed_on_says_until_when_by_whom_and_what_lifts_it(
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (blocker, until, "ada")
     assert "ada (network works)" in blocked.reason
-    assert unblocks in blocked.unblocks
+    assert unblocks in blocked.advice.text
 
 
 def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
@@ -191,7 +192,7 @@ def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (BlockerKind.POLICY, IN_AN_HOUR, "ada")
     assert "`advise`, from the policy of cluster" in blocked.reason
-    assert f"primacy policy set {CLUSTER} --mode act" in blocked.unblocks
+    assert f"primacy policy set {CLUSTER} --mode act" in blocked.advice.text
 
 
 def noted(earlier: JournalRecord) -> JournalRecord:
@@ -209,9 +210,9 @@ def test_promotion_of_another_cause_keeps_nothing_back() -> None:
 
 
 def test_a_finding_without_a_recovery_says_what_leads_out_of_it() -> None:
-    blocked = first_blocker(replace(FINDING, actionable=False, way_out="a replica that responds"), seen())
+    blocked = first_blocker(replace(FINDING, actionable=False, advice=by_hand("a replica that responds")), seen())
     assert blocked is not None
-    assert blocked.unblocks == "a replica that responds"
+    assert blocked.advice.text == "a replica that responds"
 
 
 def test_flapping_says_until_when() -> None:
@@ -219,7 +220,7 @@ def test_flapping_says_until_when() -> None:
     assert blocked is not None
     assert PROMOTED.close_time is not None
     assert blocked.until_time == PROMOTED.close_time + HOUR
-    assert "primacy acknowledge r-1" in blocked.unblocks
+    assert "primacy acknowledge r-1" in blocked.advice.text
 
 
 def begun(ago_minutes: float) -> JournalRecord:
@@ -334,4 +335,4 @@ def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
     blocked = first_blocker(FINDING, seen(cluster=cluster_of(record=paused)))
     assert blocked is not None
     assert (blocked.blocker, blocked.by, blocked.until_time) == (BlockerKind.PAUSED, "ada", IN_AN_HOUR)
-    assert "`primacy resume shop`" in blocked.unblocks
+    assert "`primacy resume shop`" in blocked.advice.text

@@ -25,6 +25,7 @@ from services.recovery.integrations.notifications.messages import (
     of_recovery,
 )
 from services.recovery.integrations.traces.spans import trace_headers, trace_of
+from services.shared.advice.advice import by_hand
 from services.shared.topology.key import InstanceKey
 
 START = datetime(2026, 12, 24, 3, 0, 0, tzinfo=UTC)
@@ -126,7 +127,7 @@ def test_no_message_about_changes_that_an_operator_makes_step_by_step() -> None:
 
 
 BLOCKED = BlockedFinding(
-    "c1", OLD, "DeadMaster", BlockerKind.DOWNTIME, "the cluster is in downtime", "end the downtime", START
+    "c1", OLD, "DeadMaster", BlockerKind.DOWNTIME, "the cluster is in downtime", by_hand("end the downtime"), START
 )
 FINDING = Finding("c1", "shop", OLD, "DEAD_PRIMARY", "DeadMaster", actionable=True, detect_time=START)
 

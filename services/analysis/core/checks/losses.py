@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
+from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
@@ -84,7 +85,7 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
         extra = Unknown("it is no longer monitored") if former is None else view.only_on(former)
         lost = _still_lost(claim, extra.transactions if isinstance(extra, Has) else None, present)
         if lost:
-            yield _describe_loss(former or Instance(claim.former), lost, present, claim.exported_by, view)
+            yield _describe_loss(former or Instance(claim.former), lost, present, claim.exported_by)
 
 
 def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> GtidSet | None:
@@ -105,20 +106,15 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
     return lost.union(only_there.subtract(kind.parse(claim.harmless))) if isinstance(only_there, kind) else lost
 
 
-def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str, view: ClusterView) -> Seen:
+def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str) -> Seen:
     text, former, answers = str(lost), server.key, server.reading.last_check_valid
-    noted = f"`primacy acknowledge {former} --reason WHY`"
     if export:
-        remedy = f"write the missing data again from the export that `primacy recoveries {export}` names, then {noted}"
-    elif not answers:
-        remedy = f"start {former}, which may still have them; or accept the loss: {noted}"
+        advice = by_hand(f"write the missing data again from the export that `primacy recoveries {export}` names")
     else:
-        rebuild = view.after_upgrade(server, f"`primacy rebuild {former}` makes it a replica")
-        remedy = f"`primacy errant export {former}` shows the rows to write again, and {rebuild}"
-        remedy += f"; or accept the loss: {noted}"
+        advice = NO_ADVICE if answers else Advice.of(StartServer(former, with_data=True))
     verb = "has" if answers and not export else "had"
     description = f"it {verb} {lost.count()} transactions that {present.key} lacks, and clients may rely on them"
-    return Seen(former, f"{description}: {_shown(text)}", remedy, text)
+    return Seen(former, f"{description}: {_shown(text)}", advice, text)
 
 
 def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
@@ -134,23 +130,8 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         text += f": it lost {_shown(rewind.gtid_set)}" if rewind.gtid_set else ""
         may_differ = rewind.reused or not rewind.gtid_set
         text += "; replicas may have other rows at the same position" if may_differ else ""
-        noted = f"`primacy acknowledge --rewind {server.key} --reason WHY`"
-        if server.role not in (None, Role.PRIMARY) and not server.allows_anonymous:
-            remedy = _copy_after_backup(server, view)
-        elif may_differ:
-            remedy = (
-                f"do not just start replication: compare the data, and back up the servers that differ; then {noted}"
-            )
-        else:
-            remedy = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
-            remedy += f" the loss; then {noted}"
-        yield Seen(server.key, text, remedy, rewind.gtid_set)
-
-
-def _copy_after_backup(server: Instance, view: ClusterView) -> str:
-    """Return the remedy for rows that no export finds, because the primary has the same GTIDs."""
-    rebuild = f"back it up; then `primacy rebuild {server.key}` replaces its data, and gives up the rows that differ"
-    return view.after_upgrade(server, rebuild)
+        compare = by_hand("do not just start replication: compare the data, and back up the servers that differ")
+        yield Seen(server.key, text, compare if may_differ else NO_ADVICE, rewind.gtid_set)
 
 
 def _shown(text: str) -> str:
@@ -167,19 +148,16 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
         if not errant and instance.key in view.context.progress:
             errant = view.context.progress[instance.key].extra
         if errant and instance.key not in with_losses:
-            rebuild = view.after_upgrade(instance, f"`primacy rebuild {instance.key}` removes them")
-            remedy = f"`primacy errant export {instance.key}` shows them; {rebuild}"
-            yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
+            yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", gtid_set=errant)
         elif not errant and instance.key not in with_losses and (newest := _overtaken_write(instance, view)):
-            remedy = (
-                f"its binary log has them under server id {instance.server_id};"
-                f" `primacy rebuild {instance.key}` removes them if they changed data;"
-                " otherwise stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
+            reset = by_hand(
+                "stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
             )
-            yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", remedy)
+            advice = reset.when(f"those under server id {instance.server_id} in its binary log have changed no data")
+            yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", advice)
         elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_rewind(instance, view):
             text = "it has the role `diverged`: its rows may differ from those of the primary, whatever its GTIDs are"
-            yield Seen(instance.key, text, _copy_after_backup(instance, view))
+            yield Seen(instance.key, text)
 
 
 def _is_explained_by_rewind(server: Instance, view: ClusterView) -> bool:

@@ -17,23 +17,25 @@ from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
-from services.shared.mysql.extra_transactions import (
-    Has,
-    Same,
-    Unknown,
-    compare,
-    lost_own,
-    why_cannot_catch_up,
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    ByHand,
+    Request,
+    StartServer,
+    StopClients,
+    WaitUntil,
+    by_hand,
 )
+from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
-from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
-from services.shared.topology.remedy import durability_command, return_without_gtids
 from services.shared.topology.role import REPLACED, Role
-from services.shared.topology.server import CommitWait, Flavor, GroupMemberState, GroupState, WaitCause
+from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
 from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
 _SAY_NO_ANSWER: Final = frozenset(kind for kind in FindingKind if kind.name.startswith(("DEAD_", "UNREACHABLE_")))
@@ -51,6 +53,7 @@ _LOCKED: Final = FindingKind.LOCKED_SEMI_SYNC_PRIMARY
 _LONGEST_COMMIT_WAIT: Final = timedelta(seconds=10)
 """The default timeout of semi-synchronous replication. Backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
+ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a replica that acknowledges")
 
 OURS: Final = {
     FailureKind.ACCESS_DENIED: ("it refuses the account of primacy", "correct the account or its password"),
@@ -62,15 +65,15 @@ OURS: Final = {
     FailureKind.NOT_MYSQL: ("the process on that port is not a MySQL server", "correct the endpoint"),
     FailureKind.NAME_NOT_RESOLVED: ("its name has no address", "correct its name or the DNS configuration"),
 }
-"""Probe failures that do not show whether the server is dead, with cause and remedy."""
+"""Probe failures that do not show whether the server is dead, with cause and work."""
 
 
 _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 """Probe failures of a server that does respond, such as one in offline mode."""
 
 
-_SEE_BLOCKERS: Final = "`primacy blockers` compares the servers, and shows what can be done"
-"""Only recovery can tell what a change of the primary would lose, and whether its guards allow one."""
+def _remove_cause(server: InstanceKey) -> ByHand:
+    return ByHand("remove the cause that the error names", server)
 
 
 def _answer(instance: Instance, name: str = "it") -> str:
@@ -97,8 +100,7 @@ def no_writer(view: ClusterView) -> Iterator[Seen]:
     first = view.recorded_primary or next((instance for instance in view.in_order() if not instance.sources), None)
     first = first or next(iter(view.in_order()), None)
     if first is not None and first.reading.last_seen_time is not None and first.read_only is not None:
-        cause, remedy = _why_no_writer(view, first)
-        yield Seen(first.key, cause, remedy)
+        yield Seen(first.key, *_why_no_writer(view, first))
 
 
 def _commits_wait(primary: Instance, view: ClusterView) -> bool:
@@ -110,10 +112,11 @@ def _commits_wait(primary: Instance, view: ClusterView) -> bool:
     return _lacks_acknowledgers(primary, view)
 
 
-def why_commits_wait(primary: InstanceKey, wait: CommitWait, view: ClusterView) -> tuple[str, str]:
-    """Return the cause of waiting commits, and the remedy."""
-    remedy = unblock_commits(view) if wait.cause is WaitCause.SEMI_SYNC else "see SHOW PROCESSLIST there"
-    return f"commits on {primary} wait ({wait.cause.text})", remedy
+def why_commits_wait(primary: InstanceKey, wait: CommitWait) -> tuple[str, Advice]:
+    """Return the cause of waiting commits, and the advice."""
+    unblock = by_hand("end the session that blocks them; SHOW PROCESSLIST there shows it")
+    advice = ACKNOWLEDGING_REPLICA if wait.cause is WaitCause.SEMI_SYNC else unblock
+    return f"commits on {primary} wait ({wait.cause.text})", advice
 
 
 def _lacks_acknowledgers(primary: Instance, view: ClusterView) -> bool:
@@ -126,37 +129,30 @@ def _lacks_acknowledgers(primary: Instance, view: ClusterView) -> bool:
     return view.waits_strictly(primary) and primary.semi_sync.lacks_replicas
 
 
-def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
+def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     for instance in view.in_order():
         if instance.reading.last_check_valid and instance.group is not None and not instance.group.can_commit:
             return _without_majority(instance, instance.group)
     replaceable = any(instance.reading.last_check_valid for instance in view.in_order() if instance.key != first.key)
     if not first.reading.last_check_valid:
-        if not replaceable:
-            return (
-                f"{_answer(first, str(first.key))}, nor does any other server of the cluster",
-                f"start mysqld at {first.key}",
-            )
-        held = "`primacy blockers` shows why no automatic recovery starts"
-        return _answer(first, str(first.key)), f"`primacy failover {first.key}` promotes a replica; or {held}"
+        others = "" if replaceable else ", nor does any other server of the cluster"
+        return _answer(first, str(first.key)) + others, Advice.of(StartServer(first.key))
     if _lacks_acknowledgers(first, view):
-        remedy = unblock_commits(view)
-        return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
+        return f"commits on {first.key} wait for acknowledgements that no replica sends", ACKNOWLEDGING_REPLICA
     if first.commit_wait is not None and _commits_wait(first, view):
-        return why_commits_wait(first.key, first.commit_wait, view)
+        return why_commits_wait(first.key, first.commit_wait)
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
     if first.sources and not all(view.sources.values()):
-        return f"the primary {first.key} replicates from {first.sources[0]}", _SEE_BLOCKERS
+        return f"the primary {first.key} replicates from {first.sources[0]}", NO_ADVICE
     if first.sources:
-        promote = f"`primacy failover {view.name}` promotes one"
-        return f"every server of the cluster is a replica, also {first.key}", f"{_SEE_BLOCKERS}; or {promote}"
-    if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
-        return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
+        return f"every server of the cluster is a replica, also {first.key}", NO_ADVICE
+    if first.rewind is not None:
+        return f"{first.key} is read-only, and its position went backwards", NO_ADVICE
     may_lack = first is not view.primary or any(_may_have_more(server, first) for server in view.in_order())
     if may_lack and view.cluster.epoch:
-        return f"{first.key} is read-only, and may lack transactions of other servers", _SEE_BLOCKERS
-    return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
+        return f"{first.key} is read-only, and may lack transactions of other servers", NO_ADVICE
+    return f"{first.key} is read-only", NO_ADVICE
 
 
 def _may_have_more(server: Instance, primary: Instance) -> bool:
@@ -165,8 +161,8 @@ def _may_have_more(server: Instance, primary: Instance) -> bool:
     return bool(server.errant_gtid_set) or (is_detached and isinstance(compare(server, primary), Unknown))
 
 
-def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:
-    """Return the cause and the remedy for a group in which no majority can be reached, which blocks every commit."""
+def _without_majority(member: Instance, group: GroupState) -> tuple[str, Advice]:
+    """Return the cause and the advice for a group in which no majority can be reached, which blocks every commit."""
     last_resort = (
         "set wsrep_provider_options to 'pc.bootstrap=YES'"
         if group.is_wsrep
@@ -174,7 +170,8 @@ def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:
     )
     return (
         f"{member.key} has no contact with the majority of its group, so it cannot commit",
-        f"start the other members, or repair the network between them; if they are lost for good: {last_resort} there",
+        by_hand("start the other members, or repair the network between them")
+        | by_hand(f"{last_resort} there").when("they are lost for good"),
     )
 
 
@@ -188,9 +185,7 @@ def several_primaries(view: ClusterView) -> Iterator[Seen]:
     for primary in single:
         if primary.key != right:
             published = f"; the primary is {right}" if right is not None else ""
-            demote = f"`primacy read-only {primary.key} on`; then `primacy rejoin {primary.key}`"
-            remedy = _SEE_BLOCKERS if view.cluster.epoch else demote
-            yield Seen(primary.key, f"{names} accept writes at the same time{published}", remedy)
+            yield Seen(primary.key, f"{names} accept writes at the same time{published}")
 
 
 def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
@@ -202,16 +197,15 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
         if server.key == primary.key or not server.takes_writes or server.group is not None:
             continue
         published = f"the published primary is {primary.key}"
-        demote = f"`primacy read-only {server.key} on`; then `primacy rejoin {server.key}`"
         if not server.writable:
-            revoke = "revoke the privilege that exempts their accounts from read_only"
-            remedy = f"stop the privileged clients that write to {server.key}, and {revoke}"
-            yield Seen(server.key, f"it is read-only, but clients write to it; {published}", remedy)
+            revoke = ByHand("revoke the privilege that exempts their accounts from read_only")
+            advice = Advice.of(StopClients(server.key), revoke)
+            yield Seen(server.key, f"it is read-only, but clients write to it; {published}", advice)
         elif primary.leads:
             if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
-                yield Seen(server.key, f"it is writable and has transactions of its own; {published}", demote)
+                yield Seen(server.key, f"it is writable and has transactions of its own; {published}")
         elif server.leads or not any(channel.io_state is ThreadState.ON for channel in server.channels):
-            yield Seen(server.key, f"it is writable and does not replicate, but {published}", _SEE_BLOCKERS)
+            yield Seen(server.key, f"it is writable and does not replicate, but {published}")
 
 
 def down(view: ClusterView) -> Iterator[Seen]:
@@ -220,18 +214,15 @@ def down(view: ClusterView) -> Iterator[Seen]:
             continue
         if view.context.judged.get(instance.key) in _SAY_NO_ANSWER:
             continue
-        forget = f"if it is permanently gone: `primacy forget {instance.key}`"
         if instance.reading.failure_kind in _USELESS:
-            yield Seen(instance.key, _answer(instance), f"remove the cause that the error names; {forget}")
+            yield Seen(instance.key, _answer(instance), Advice.of(_remove_cause(instance.key)))
         elif instance.reading.last_seen_time is None:
-            yield Seen(instance.key, f"{_answer(instance)}, and never did", f"check its address; {forget}")
+            yield Seen(instance.key, f"{_answer(instance)}, and never did", by_hand("check its address"))
         elif instance.role in REPLACED and not instance.sources and view.recorded_primary is not None:
-            start = view.after_upgrade(instance, f"start mysqld at {instance.key} with its data")
-            remedy = f"{start}; if it does not rejoin by itself: `primacy rejoin {instance.key}`; {forget}"
             description = f"{_answer(instance)}; {view.recorded_primary.key} was promoted in its place"
-            yield Seen(instance.key, description, remedy)
+            yield Seen(instance.key, description, Advice.of(StartServer(instance.key, with_data=True)))
         else:
-            yield Seen(instance.key, _answer(instance), f"start mysqld at {instance.key}; {forget}")
+            yield Seen(instance.key, _answer(instance), Advice.of(StartServer(instance.key)))
 
 
 def refused(view: ClusterView) -> Iterator[Seen]:
@@ -239,7 +230,9 @@ def refused(view: ClusterView) -> Iterator[Seen]:
         reason = OURS.get(instance.reading.failure_kind) if instance.reading.failure_kind is not None else None
         if reason is not None and not instance.reading.last_check_valid:
             description = f"{reason[0]}: {instance.reading.error}" if instance.reading.error else reason[0]
-            yield Seen(instance.key, description, f"{reason[1]}; until then a live server may be treated as dead")
+            yield Seen(
+                instance.key, description, by_hand(f"{reason[1]}; until then a live server may be treated as dead")
+            )
 
 
 def unmonitored(view: ClusterView) -> Iterator[Seen]:
@@ -262,14 +255,26 @@ def unmonitored(view: ClusterView) -> Iterator[Seen]:
                 missing += [key for key in members if key in unread]
         if missing:
             why = unread[missing[0]].reason if missing[0] in unread else "another server is known at that endpoint"
-            first = "remove the cause that the error names; " if why and missing[0] in unread else ""
+            first = [_remove_cause(missing[0])] if why and missing[0] in unread else []
             yield Seen(
                 server.key,
                 f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"
                 + (f" ({why})" if why else ""),
-                f"{first}if it is your server: `primacy discover {missing[0]}`, or with an address that reaches it,"
-                " and correct its report_host; if it is a tool, add it to discovery.ignore_replicas",
+                _advice_for_unread(missing[0], *first),
             )
+
+
+def discovery_of(server: InstanceKey) -> Request:
+    """Return the only request that analysis advises. It goes to discovery, and changes no server."""
+    return Request.of("primacy.discovery.v1.DiscoveryService/Discover", {"instance": server}, "discover", server)
+
+
+def _advice_for_unread(server: InstanceKey, *first: ByHand) -> Advice:
+    return (
+        Advice.of(*first, discovery_of(server), when="it is your server")
+        | by_hand("correct its report_host").when("that address does not reach it")
+        | by_hand("add it to discovery.ignore_replicas").when("it is a tool")
+    )
 
 
 def not_online(view: ClusterView) -> Iterator[Seen]:
@@ -281,20 +286,15 @@ def not_online(view: ClusterView) -> Iterator[Seen]:
             writes = ", and accepts writes that the group does not get" if member.takes_writes else ""
             yield Seen(member.key, f"{member.key} runs outside its group{writes}", _return_to_group(member))
         elif group.state not in (GroupMemberState.ONLINE, GroupMemberState.UNKNOWN):
-            remedy = "wait if it is recovering; otherwise read its error log, and let it join the group again"
-            yield Seen(member.key, f"its state in the group is {group.state.value}", remedy)
+            advice = by_hand("read its error log, and let it join the group again")
+            if group.state is GroupMemberState.RECOVERING:
+                advice = Advice.of(WaitUntil("it has recovered")) | advice
+            yield Seen(member.key, f"its state in the group is {group.state.value}", advice)
 
 
-def _return_to_group(member: Instance) -> str:
+def _return_to_group(member: Instance) -> Advice:
     is_galera = member.group is not None and member.group.is_wsrep
-    join = "restart it with its wsrep options" if is_galera else "run START GROUP_REPLICATION there"
-    return f"{join}; if it has left the group for good: `primacy forget {member.key}`"
-
-
-def unblock_commits(view: ClusterView) -> str:
-    """Return the remedy for commits that wait for a replica."""
-    lower = durability_command(view.cluster.scope_argument, "async")
-    return f"start or repair a replica that acknowledges; or accept unprotected writes: {lower}"
+    return by_hand("restart it with its wsrep options" if is_galera else "run START GROUP_REPLICATION there")
 
 
 def less_durable(view: ClusterView) -> Iterator[Seen]:
@@ -302,10 +302,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
         state, durability = primary.semi_sync, view.context.durability
         if durability is not None and primary.group is None:
             if cause := why_not_in_force(durability, primary, view.in_order()):
-                level = value_text(durability)
-                plan = durability_command(view.cluster.scope_argument, level, "--plan")
-                remedy = unblock_commits(view) if state.lacks_replicas else f"{plan} shows what is missing"
-                yield Seen(primary.key, f"durability is {level}, but {cause}", remedy)
+                advice = ACKNOWLEDGING_REPLICA if state.lacks_replicas else NO_ADVICE
+                yield Seen(primary.key, f"durability is {value_text(durability)}, but {cause}", advice)
             continue
         required = max(
             (state.wait_for_replica_count or 0) if state.source_enabled else 0, view.context.usual_wait_count
@@ -315,16 +313,12 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             continue
         if state.source_enabled and not count:
             cause = "too few are connected" if state.source_status else "it has fallen back to asynchronous replication"
-            remedy = "repair the replicas, or enable semi-synchronous replication on more of them"
+            advice = by_hand("repair the replicas, or enable semi-synchronous replication on more of them")
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
-            accept = durability_command(view.cluster.scope_argument, "semi-sync" if count else "async")
-            remedy = f"restore its semi-synchronous settings; if the change is intended: {accept}"
-        yield Seen(
-            primary.key,
-            f"{required} of the replicas of {primary.key} should acknowledge each commit, but {cause}",
-            remedy,
-        )
+            advice = by_hand("restore its semi-synchronous settings")
+        description = f"{required} of the replicas of {primary.key} should acknowledge each commit, but {cause}"
+        yield Seen(primary.key, description, advice)
 
 
 def impaired(view: ClusterView) -> Iterator[Seen]:
@@ -338,9 +332,7 @@ def impaired(view: ClusterView) -> Iterator[Seen]:
         }
         words = [text for text, holds in signs.items() if holds]
         if words:
-            switchover = f"`primacy switchover {instance.key} --choose`, while it still responds"
-            remedy = switchover if instance.key == view.cluster.primary else "check its disks, locks and connections"
-            yield Seen(instance.key, "; ".join(words), remedy)
+            yield Seen(instance.key, "; ".join(words), by_hand("check its disks, locks and connections"))
 
 
 def _error(channel: ReplicationChannel) -> tuple[int, str, str]:
@@ -360,33 +352,7 @@ def broken(view: ClusterView) -> Iterator[Seen]:
         if not number:
             yield from _skips_its_own(replica, channel, view)
             continue
-        remedy = f"remove the cause, then `primacy replication start {replica.key}`"
-        rebuild = view.after_upgrade(replica, f"`primacy rebuild {replica.key}` replaces its data")
-        source = view.at(channel.source)
-        if source is not None and source.rewind is not None:
-            remedy = f"do not start it: the position of {source.key} went backwards, so their rows may differ"
-        elif number in BINLOG_UNAVAILABLE and thread == "receiver":
-            remedy += f"; or {rebuild}, if its source lacks what it needs"
-            if source is not None and _is_working_source(source, view) and _cannot_serve(source, replica):
-                remedy = _way_back(replica, None, view)
-        elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
-            remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
-        elif thread == "applier":
-            remedy += f"; or {rebuild}, if its rows differ"
-        yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
-
-
-def _is_working_source(source: Instance, view: ClusterView) -> bool:
-    """Return whether a source is the writable primary, or replicates in a cluster that has one."""
-    primary = view.active_primary
-    is_intermediate = source.reading.last_check_valid and source.replicating
-    return primary is not None and view.is_in_place(primary) and (source is primary or is_intermediate)
-
-
-def _cannot_serve(source: Instance, replica: Instance) -> bool:
-    """Return whether positions show that a source refuses a replica again; MariaDB needs its last GTID."""
-    is_ahead = replica.flavor is Flavor.MARIADB and compare(replica, source) != Same()
-    return is_ahead or bool(why_cannot_catch_up(replica, source))
+        yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", channel=channel.name)
 
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
@@ -396,42 +362,36 @@ def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: Cluster
     if primary is None or (primary.sources and replica.takes_writes) or channel is not replica.channels[0]:
         return
     if replica.replicating and replica.server_uuid != primary.server_uuid and (own := lost_own(replica, primary)):
-        remedy = view.after_upgrade(replica, f"`primacy rebuild {replica.key}` replaces its data")
-        if replica.key in primary.sources:
-            remedy = f"`primacy replication reset {primary.key}` ends the pair, and {remedy}"
-        yield Seen(replica.key, f"it has lost its own transactions {own}, and replication skips them", remedy)
+        description = f"it has lost its own transactions {own}, and replication skips them"
+        yield Seen(replica.key, description, channel=channel.name)
 
 
 def not_receiving(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
-        source = view.at(channel.source)
+        source, advice = view.at(channel.source), NO_ADVICE
         if channel.io_state is ThreadState.ON or _error(channel)[0]:
             continue
         if source is not None and source.reading.has_failed:
             if source.role not in REPLACED or view.recorded_primary is None:
                 continue  # The problem is its source, which has its own notice.
             description = f"it still replicates from {source.key}, not from the new primary {view.recorded_primary.key}"
-            remedy = _way_back(replica, source, view)
         elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
             description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
-            remedy = (
-                f"store the current password in its channel, or correct the account on {channel.source};"
-                f" then `primacy replication restart {replica.key}`"
-            )
+            advice = by_hand(f"store the current password in its channel, or correct the account on {channel.source}")
         elif channel.io_state is ThreadState.OFF:
-            description, remedy = "its IO thread is stopped", f"`primacy replication start {replica.key}`"
+            description = "its IO thread is stopped"
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
             description = f"it cannot connect to {channel.source}{error}"
-            remedy = f"check the network to {channel.source}; `primacy replication start {replica.key}` retries now"
-        yield Seen(replica.key, description, remedy)
+            advice = by_hand(f"check the network to {channel.source}")
+        yield Seen(replica.key, description, advice, channel=channel.name)
 
 
 def not_applying(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.OFF and not _error(channel)[0]:
-            remedy = f"`primacy replication start {replica.key}`"
-            yield Seen(replica.key, f"it receives from {channel.source}, and its SQL thread is stopped", remedy)
+            description = f"it receives from {channel.source}, and its SQL thread is stopped"
+            yield Seen(replica.key, description, channel=channel.name)
 
 
 def stranded(view: ClusterView) -> Iterator[Seen]:
@@ -456,35 +416,19 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     top = above.servers[-1] if above.servers else view.at(view.sources[replica.key][0])
     end = top.key if top is not None else view.sources[replica.key][0]
     if top is None or top.reading.has_failed:
-        why, first = "does not respond", f"start mysqld at {end}, or "
+        why, advice = "does not respond", Advice.of(StartServer(end))
     elif not top.sources:
-        why, first = f"does not replicate from the primary {primary.key}", ""
+        why, advice = f"does not replicate from the primary {primary.key}", NO_ADVICE
     else:
-        why, first = f"receives nothing from the primary {primary.key}", f"repair replication at {end}, or "
+        why, advice = f"receives nothing from the primary {primary.key}", by_hand(f"repair replication at {end}")
     through = "" if end in view.sources[replica.key] else f" through {view.sources[replica.key][0]}"
     description = f"it replicates from {end}{through}, which {why}: its data is out of date, even if it reports no lag"
-    return Seen(replica.key, description, f"{first}{_way_back(replica, top, view)}")
+    return Seen(replica.key, description, advice)
 
 
-def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
-    """Return how a server gets below the primary; a former primary may have sent it transactions that were lost."""
-    if replica.allows_anonymous:
-        return return_without_gtids(replica.key)
-    primary = view.active_primary
-    extra = compare(replica, primary) if primary else Unknown("there is no primary")
-    is_incomparable = primary is not None and isinstance(extra, Unknown) and replica.mariadb_gtid_state is not None
-    if is_incomparable or (isinstance(extra, Has) and (upstream is None or not upstream.sources)):
-        remedy = f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
-        if primary and isinstance(extra, Has) and not view.without_imports(extra.transactions):
-            wait = f"wait until {primary.key} has imported as much; then `primacy rejoin {replica.key}`"
-            remedy = f"{wait}; if the import has ended: {remedy}"
-    elif primary and (reason := why_cannot_catch_up(replica, primary)):
-        remedy = f"`primacy rebuild {replica.key}` replaces its data; {reason}"
-    elif replica.role is Role.DIVERGED:
-        remedy = f"`primacy rebuild {replica.key}` replaces its data"
-    else:
-        remedy = f"`primacy rejoin {replica.key}`"
-    return view.after_upgrade(replica, remedy)
+_SLOW_APPLIER: Final = by_hand(
+    "check SHOW PROCESSLIST there for a long transaction or a lock", "raise replica_parallel_workers"
+)
 
 
 def lagging(view: ClusterView) -> Iterator[Seen]:
@@ -496,24 +440,16 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
             continue
         delay = f"; {_span(channel.sql_delay)} of this is its configured delay" if channel.sql_delay else ""
         reported.add(replica.key)
-        yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", _remedy_for_lag(replica, view))
+        yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", _SLOW_APPLIER)
     for key, progress in view.context.progress.items():
         if key in reported or key not in view.instances or (view.sources[key] and not view.instances[key].replicating):
             continue
         for source, link in progress.links.items():
             late = f"the transactions of {source} within {_span(view.context.lag)}, although it reports no problem"
             if link.received.in_time is False:
-                yield Seen(key, f"it does not receive {late}", f"check its disk, and the network to {source}")
+                yield Seen(key, f"it does not receive {late}", by_hand(f"check its disk, and the network to {source}"))
             elif link.applied.in_time is False:
-                yield Seen(key, f"it does not apply {late}", _remedy_for_lag(view.instances[key], view))
-
-
-def _remedy_for_lag(replica: Instance, view: ClusterView) -> str:
-    remedy = "check SHOW PROCESSLIST there for a long transaction or a lock; or raise replica_parallel_workers"
-    # An option file that suits every role enables this wait on replicas too. A durability disables it by itself.
-    if replica.read_only and replica.semi_sync.source_enabled and view.context.durability is None:
-        remedy += f"; if its applier waits for acknowledgements: `primacy semi-sync {replica.key} --source off`"
-    return remedy
+                yield Seen(key, f"it does not apply {late}", _SLOW_APPLIER)
 
 
 def _span(span: timedelta) -> str:
@@ -529,7 +465,7 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
             online = sum(member.state is GroupMemberState.ONLINE for member in primary.group.members)
             if primary.group.members and online < _SMALLEST_GROUP:
                 description = f"if it fails now, its group has no majority: {online} members are online"
-                yield Seen(primary.key, description, "start or add members: a group needs three to lose one")
+                yield Seen(primary.key, description, by_hand("start or add members: a group needs three to lose one"))
             continue
         replicas = view.replicas_of(primary.key)
         by_gtid = any(channel.gtid_positioning for replica in replicas for channel in replica.channels)
@@ -537,8 +473,8 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
         if all(why for _, why in reasons) and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
             details = "; ".join(f"{key}: {', '.join(why)}" for key, why in reasons[:3])
             why = details or "no server replicates from it"
-            remedy = f"repair or add a replica; `primacy preflight {primary.key}` shows what each one lacks"
-            yield Seen(primary.key, f"if it fails now, no server can take over: {why}", remedy)
+            advice = by_hand(f"repair or add a replica; `primacy preflight {primary.key}` shows what each one lacks")
+            yield Seen(primary.key, f"if it fails now, no server can take over: {why}", advice)
 
 
 def _read_only_without_source(view: ClusterView) -> Iterator[Instance]:
@@ -564,7 +500,7 @@ def can_rejoin(view: ClusterView) -> Iterator[Seen]:
             description = f"it was the primary before {primary} and has not replicated since then"
             if instance.role in (Role.DIVERGED, Role.COPYING):
                 description = f"it has the role `{instance.role.value}`, and does not replicate from {primary}"
-            yield Seen(instance.key, description, _way_back(instance, None, view))
+            yield Seen(instance.key, description)
 
 
 def detached(view: ClusterView) -> Iterator[Seen]:
@@ -573,11 +509,10 @@ def detached(view: ClusterView) -> Iterator[Seen]:
             continue
         if instance.channels:
             source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)
-            remedy = f"`primacy replication reattach {instance.key}`; or {_way_back(instance, None, view)}"
-            yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
+            description = f"it was detached from {source} and does not replicate"
+            yield Seen(instance.key, description, channel=instance.channels[0].name)
         else:
-            forget = f"if it was removed on purpose: `primacy forget {instance.key}`"
-            yield Seen(instance.key, "it has no source", f"{_way_back(instance, None, view)}; {forget}")
+            yield Seen(instance.key, "it has no source")
 
 
 _OWN_THREADS: Final = (broken, not_receiving, not_applying)

@@ -50,10 +50,10 @@ def _verdicts(
 ) -> Iterator[tuple[InstanceKey, Verdict]]:
     for seen in problem.check(view):
         statements = problem.statements(subjects[seen.instance]) if seen.instance in subjects else ()
-        yield seen.instance, Fault(seen.text, statements, "" if statements else seen.remedy)
+        yield seen.instance, Fault(seen.text, statements, "" if statements else seen.advice.text)
     for key, subject in subjects.items():
         yield key, problem.judge(subject)
 
 
-def _worst_first(entry: pb.Advice | pb.UndecidedCheck) -> tuple[int, str]:
+def _worst_first(entry: pb.PreflightAdvice | pb.UndecidedCheck) -> tuple[int, str]:
     return -entry.severity, entry.instance

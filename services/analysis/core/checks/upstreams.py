@@ -5,23 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from services.analysis.core.view import ClusterView, Seen
+from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import (
-    changed_options,
-    channel_of,
-    channel_option,
-    command_for,
-    described,
-    is_stopped_by_hand,
-    why_immovable,
-)
+from services.shared.topology.upstreams import changed_options, channel_of, described, is_stopped_by_hand, why_immovable
 
 
-def _left_behind(server: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
-    accept, remove = (command_for(verb, view.name, channel) for verb in ("accept", "remove"))
-    remedy = f"{accept} continues it on the primary; or {remove}"
-    return Seen(server.key, f"{described(channel)} has not moved to the new primary", remedy)
+def _about(server: Instance, channel: ReplicationChannel, problem: str, advice: Advice = NO_ADVICE) -> Seen:
+    return Seen(server.key, f"{described(channel)} {problem}", advice, channel=channel.name)
+
+
+def _left_behind(server: Instance, channel: ReplicationChannel) -> Seen:
+    return _about(server, channel, "has not moved to the new primary")
 
 
 def _without_server(view: ClusterView) -> Iterator[Seen]:
@@ -30,7 +25,7 @@ def _without_server(view: ClusterView) -> Iterator[Seen]:
         if upstream.state is not UpstreamState.FOUND or any(channel_of(server, upstream) for server in view.in_order()):
             continue
         if (primary := view.active_primary) is not None and primary.server_uuid != upstream.server_uuid:
-            yield _left_behind(primary, upstream.channel, view)
+            yield _left_behind(primary, upstream.channel)
 
 
 def _why_no_record(view: ClusterView) -> str:
@@ -44,39 +39,31 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
     recorded = {upstream.channel.name: upstream for upstream in view.cluster.upstreams}
     for server in view.in_order():
         for channel in server.upstreams:
-            upstream, accept = recorded.get(channel.name), command_for("accept", view.name, channel)
+            upstream = recorded.get(channel.name)
             state = UpstreamState.FOUND if upstream is None else upstream.state
             if server is not view.active_primary:
                 if state is UpstreamState.FOUND:
-                    yield _left_behind(server, channel, view)
+                    yield _left_behind(server, channel)
             elif state is UpstreamState.REMOVED:
-                yield Seen(server.key, f"{described(channel)} was removed, but still exists", "see `primacy blockers`")
+                yield _about(server, channel, "was removed, but still exists")
             elif obstacle := _why_no_record(view) or why_immovable(channel, server, list(view.in_order())):
-                yield Seen(
-                    server.key, f"{described(channel)} would not move to a new primary", f"{obstacle}; then {accept}"
-                )
+                yield _about(server, channel, "would not move to a new primary", by_hand(obstacle))
             elif upstream is None or state is UpstreamState.FOUND:
-                yield Seen(server.key, f"{described(channel)} would not move to a new primary", accept)
+                yield _about(server, channel, "would not move to a new primary")
             elif upstream.channel.source not in (channel.source, channel.endpoint):
-                text = f"{described(channel)} would have the source {upstream.channel.source} on a new primary"
-                yield Seen(server.key, text, accept)
+                yield _about(server, channel, f"would have the source {upstream.channel.source} on a new primary")
             elif changed := changed_options(channel, upstream.channel):
-                text = f"{described(channel)} differs in its {' and '.join(changed)} from what a new primary would get"
-                remedy = f"{accept} keeps the present options"
-                if "filters" in changed:
-                    remedy = f"if a restart has reset the filters, set them again, also in the option file; or {remedy}"
-                yield Seen(server.key, text, remedy)
+                problem = f"differs in its {' and '.join(changed)} from what a new primary would get"
+                restore = by_hand("set them again, also in the option file").when("a restart has reset the filters")
+                yield _about(server, channel, problem, restore if "filters" in changed else NO_ADVICE)
 
 
-def _without_binary_log(primary: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen:
-    accept, remove = (command_for(verb, view.name, channel) for verb in ("accept", "remove"))
-    return Seen(
-        primary.key,
-        f"{described(channel)} cannot continue: its source has purged the next transactions, or has lost imported ones"
-        f" (error {channel.io_errno}: {channel.io_error})",
-        f"start the channel by SQL from a server that has them, then {accept};"
-        f" or {remove} ends the import, and a new one needs a new copy",
+def _without_binary_log(primary: Instance, channel: ReplicationChannel) -> Seen:
+    problem = (
+        "cannot continue: its source has purged the next transactions, or has lost imported ones"
+        f" (error {channel.io_errno}: {channel.io_error})"
     )
+    return _about(primary, channel, problem, by_hand("start the channel by SQL from a server that has them"))
 
 
 def not_running(view: ClusterView) -> Iterator[Seen]:
@@ -87,15 +74,13 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
     for upstream in view.cluster.upstreams:
         if upstream.state is not UpstreamState.ACCEPTED:
             continue
-        channel, name = channel_of(primary, upstream), described(upstream.channel)
-        start = f"`primacy replication start {primary.key}{channel_option(upstream.channel.name)}`"
+        channel, accepted = channel_of(primary, upstream), upstream.channel
         if channel is None:
-            attempts = f"`primacy recoveries --cluster {view.name}` lists the attempts to create it"
-            yield Seen(primary.key, f"it lacks {name}", attempts)
+            yield Seen(primary.key, f"it lacks {described(accepted)}", channel=accepted.name)
         elif channel.io_errno in BINLOG_UNAVAILABLE:
-            yield _without_binary_log(primary, channel, view)
+            yield _without_binary_log(primary, channel)
         elif is_stopped_by_hand(channel):
-            yield Seen(primary.key, f"{name} is stopped", f"{start}; or {command_for('remove', view.name, channel)}")
+            yield _about(primary, accepted, "is stopped")
         elif not channel.replicating:
             number, error = (
                 (channel.sql_errno, channel.sql_error) if channel.sql_errno else (channel.io_errno, channel.io_error)
@@ -107,7 +92,7 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
                     f"check the password in the file upstream-{upstream.password_name} on every node"
                     f" and the account on {channel.endpoint}"
                 )
-            yield Seen(primary.key, f"{name} does not import{cause}", f"{repair}, then {start}")
+            yield _about(primary, accepted, f"does not import{cause}", by_hand(repair))
         elif channel.lag is not None and channel.lags(view.context.lag):
-            remedy = "check SHOW PROCESSLIST there for a long transaction or a lock"
-            yield Seen(primary.key, f"{name} is {channel.lag.total_seconds():.0f} s behind", remedy)
+            advice = by_hand("check SHOW PROCESSLIST there for a long transaction or a lock")
+            yield _about(primary, accepted, f"is {channel.lag.total_seconds():.0f} s behind", advice)

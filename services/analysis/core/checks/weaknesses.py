@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from services.analysis.core.replica import is_primary
 from services.analysis.core.view import ClusterView, Seen, names_of
+from services.shared.advice.advice import Advice, ByHand, by_hand
 from services.shared.topology.codes import code_for
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.sources import unfit_because
@@ -24,7 +25,7 @@ def several_writable(view: ClusterView) -> Iterator[Seen]:
             and not instance.co_primary
         ):
             description = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
-            yield Seen(instance.key, description, f"`primacy read-only {instance.key} on`")
+            yield Seen(instance.key, description)
 
 
 def seen_twice(view: ClusterView) -> Iterator[Seen]:
@@ -34,19 +35,17 @@ def seen_twice(view: ClusterView) -> Iterator[Seen]:
             by_uuid[instance.server_uuid].append(instance.key)
     for uuid, keys in by_uuid.items():
         for key in keys[1:]:
-            remedy = "give the copy its own server UUID: remove auto.cnf from its data directory, and restart it"
-            yield Seen(key, f"{keys[0]} has the same server UUID: {uuid}", remedy)
+            advice = by_hand(
+                "give the copy its own server UUID: remove auto.cnf from its data directory, and restart it"
+            )
+            yield Seen(key, f"{keys[0]} has the same server UUID: {uuid}", advice)
 
 
 def unfit(view: ClusterView) -> Iterator[Seen]:
     for primary in view.in_order():
         for replica in view.replicas_of(primary.key) if is_primary(primary) else ():
-            reasons = unfit_because(replica)
-            remedy = f"`primacy plan {primary.key}` shows what a failover would do"
-            if not all(channel.gtid_positioning for channel in replica.channels):
-                remedy = f"`primacy gtid enable {view.name}`"
-            if reasons:
-                yield Seen(replica.key, "; ".join(reasons), remedy)
+            if reasons := unfit_because(replica):
+                yield Seen(replica.key, "; ".join(reasons), by_hand("correct that, if it is meant to be promoted"))
 
 
 def gtid_incomplete(view: ClusterView) -> Iterator[Seen]:
@@ -67,7 +66,7 @@ def gtid_incomplete(view: ClusterView) -> Iterator[Seen]:
         # The downtime of one server must not accept the state of the others.
         key = min(lacks, key=lambda key: (view.instances[key].downtime is not None, key))
         description = f"the change to GTIDs is not complete, so a failover may lose replicas: {key} {lacks[key]}"
-        yield Seen(key, description, f"`primacy gtid enable {view.name}` completes it")
+        yield Seen(key, description)
 
 
 def partial_partition(view: ClusterView) -> Iterator[Seen]:
@@ -75,29 +74,32 @@ def partial_partition(view: ClusterView) -> Iterator[Seen]:
         fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()
         if fed:
             description = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
-            remedy = f"check the network to it; `primacy explain {instance.key} --full` shows what other nodes find"
-            yield Seen(instance.key, description, remedy)
+            advice = by_hand(
+                f"check the network to it; `primacy explain {instance.key} --full` shows what other nodes find"
+            )
+            yield Seen(instance.key, description, advice)
 
 
 def observers_disagree(view: ClusterView) -> Iterator[Seen]:
     for key, observers in sorted(view.context.disagreements.items()):
         description = "; ".join(f"{observer.node} finds {code_for(observer.code)}" for observer in observers)
-        remedy = "check the network between these nodes and it; until then, no node starts a recovery alone"
-        yield Seen(key, description, remedy)
+        advice = by_hand("check the network between these nodes and it; until then, no node starts a recovery alone")
+        yield Seen(key, description, advice)
 
 
 def address_changed(view: ClusterView) -> Iterator[Seen]:
     for server in view.in_order():
         if server.moved:
             text = f"it responds at {names_of(server.other_endpoints)} now, and no longer here"
-            yield Seen(server.key, text, "check that clients and replicas use an endpoint that works")
+            yield Seen(server.key, text, by_hand("check that clients and replicas use an endpoint that works"))
         elif server.resolves_elsewhere:
             text = f"its name now resolves to {', '.join(server.addresses)}, but its connection uses another address"
-            yield Seen(server.key, text, "correct the DNS record, unless the server is about to move")
+            yield Seen(server.key, text, by_hand("correct the DNS record, unless the server is about to move"))
 
 
 def reading_incomplete(view: ClusterView) -> Iterator[Seen]:
     for server in view.in_order():
         if gaps := server.reading.gaps:
-            remedy = "; ".join(dict.fromkeys(gap.remedy or f"correct the query {gap.what}" for gap in gaps))
-            yield Seen(server.key, "; ".join(f"{gap.what}: {gap.problem}" for gap in gaps), remedy)
+            work = dict.fromkeys(ByHand(gap.remedy or f"correct the query {gap.what}") for gap in gaps)
+            advice = Advice.of(*work)
+            yield Seen(server.key, "; ".join(f"{gap.what}: {gap.problem}" for gap in gaps), advice)

@@ -16,8 +16,7 @@ const operator = () => fleet.caller?.name ?? '';
 const clusterOf = (name) => get('server', name)?.cluster;
 
 /** Return a server or a cluster as the scope of a request. */
-export const scopeOf = (name) => (/:\d+$/.test(name) ? { instance: name } : { cluster: clusterId(name) });
-const policyScope = (name) => (scopeOf(name).instance ? { instance: name } : { clusterId: clusterId(name) });
+const scopeOf = (name) => (/:\d+$/.test(name) ? { instance: name } : { cluster: clusterId(name) });
 
 async function begin(action) {
   current = { ...action, phase: action.plan ? 'planning' : 'planned', id: crypto.randomUUID?.() ?? uuid() };
@@ -201,8 +200,8 @@ export const switchover = (cluster, alias, successor) =>
     ...(successor ? { successor } : { choose_successor: true }),
   });
 
-export const failover = (cluster, alias, successor) =>
-  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, successor }, {
+export const failover = (cluster, alias, successor, standby) =>
+  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, successor, standby }, {
     isRisky: true,
     text: 'It ignores downtimes and anti-flapping. If the primary is healthy, use a switchover: that loses nothing.',
   });
@@ -244,18 +243,18 @@ export const rejoin = (name) =>
     run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: name, owner: operator() }),
   });
 
-export const rebuild = (name) =>
+export const rebuild = (name, fields = {}) =>
   begin({
     title: `Replace all data of ${name} with a copy`,
     verb: 'Rebuild',
     isRisky: true,
     cluster: clusterOf(name),
     isRecorded: true,
-    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { instance: name, kind: 'RECOVERY_KIND_REBUILD' })),
-    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRebuild', { request_id, expected_epoch, instance: name, owner: operator() }),
+    plan: async () => fromRecoveryPlan(await call('RecoveryService/StartRebuild', { ...fields, instance: name, validate_only: true })),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRebuild', { ...fields, request_id, expected_epoch, instance: name, owner: operator() }),
   });
 
-const change = (method, title, verb, request, more = {}) =>
+export const change = (method, title, verb, request, more = {}) =>
   begin({
     title,
     verb,
@@ -281,21 +280,6 @@ export const startReplication = (name) =>
 
 export const stopReplication = (name) =>
   change('StopReplication', `Stop replication of ${name}`, 'Stop it', { instance: name });
-
-export const restartReplication = (name) => change('RestartReplication', `Restart replication of ${name}`, 'Restart it', { instance: name });
-
-export const repoint = (name) => change('Repoint', `Point ${name} at its source again`, 'Re-point it', { instance: name });
-
-export const enableGtid = (name) => change('EnableGtid', `Enable GTID positioning on ${name}`, 'Enable it', { instance: name });
-
-export const setSemiSync = (name, side, value) =>
-  change('SetSemiSync', `Switch semi-sync ${value} for ${name} as a ${side}`, `Switch it ${value}`, { instance: name, [`${side}_side`]: value === 'on' });
-
-const DATA_DIFFERS = { isRisky: true, text: 'This only makes the GTID sets equal. The data may still differ: compare it.' };
-
-export const skipTransaction = (name) => change('SkipTransaction', `Skip the failed transaction on ${name}`, 'Skip it', { instance: name }, DATA_DIFFERS);
-
-export const injectEmpty = (name) => change('InjectEmpty', `Inject the errant GTIDs of ${name} on the primary`, 'Inject them', { instance: name }, DATA_DIFFERS);
 
 export const discover = (name) =>
   begin({
@@ -332,18 +316,13 @@ export const deleteServerKey = (name) =>
     run: (given) => call('RegistryService/DeleteServerKey', { ...given, owner: operator(), instance: name }),
   });
 
-export const setMode = (name, mode) =>
+export const setPolicy = (request, command) =>
   begin({
-    title: `Set the policy of ${name} to ${mode}`,
-    text: 'Its other fields are kept.',
+    title: 'Change the policy',
+    text: `This is the same as ${command}. Its other fields are kept.`,
     verb: 'Set it',
-    run: (given) =>
-      call('RegistryService/SetPolicy', {
-        ...given,
-        owner: operator(),
-        policy: { ...(name === 'fleet' ? { fleet: true } : policyScope(name)), mode: `MODE_${mode.toUpperCase()}` },
-        update_mask: 'mode,expireAfter', // The mode does not expire, as with `primacy policy set`.
-      }),
+    isRisky: true,
+    run: (given) => call('RegistryService/SetPolicy', { ...given, ...request, owner: operator() }),
   });
 
 export const beginDowntime = (name) =>

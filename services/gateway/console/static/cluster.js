@@ -1,19 +1,20 @@
 /** One cluster: its replication tree, live, what is wrong with it, and what a failover would do now. */
 
 import { beginDowntime, detach, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover } from './actions.js';
+import { adviceView } from './advice.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, story, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
 import { recoveryLine } from './recoveries.js';
-import { remedy } from './remedies.js';
 import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES } from './show.js';
 import { timeline } from './timeline.js';
 import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
 
 const RECENT = 5;
+const MOST_ADVISED = 100;
 const DRAG_FROM = 6;
 const COLOURS = 6;
 /** Size of the font, in pixels, for which the picture was drawn. */
@@ -60,21 +61,32 @@ function subtitle(cluster, id) {
   return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}`;
 }
 
-function problems({ id, health, state }) {
+function problems({ health, state }) {
   if (!health) return problem({ state: 'unknown', title: 'Health is unknown', evidence: fleet.verdict.conditions ? 'there is no verdict on this cluster yet' : fleet.verdict.summary });
-  return story(health.story ?? {}, state, id);
+  return story(health.story ?? {}, state);
 }
 
-const conditions = (health) => health && h('details', { key: 'conditions' }, h('summary', null, 'Conditions and their evidence'), unmetConditions(health, prose), metConditions(health));
+const conditions = (health) => health && h('details', { key: 'conditions' }, h('summary', null, 'Conditions and their evidence'), unmetConditions(health, (advice) => prose(advice?.text)), metConditions(health));
 
 const ORDER = ['critical', 'warning', 'info'];
+
+/** Return the advice of recovery for findings, in their order, once it has arrived. Analysis advises only work by hand. */
+function adviceFor(id, rows) {
+  if (rows.length === 0) return null;
+  const asked = rows.slice(0, MOST_ADVISED).map(({ name, kind, channel, advice }) => ({ cluster_id: id, instance: name, kind: `FINDING_KIND_${kind.toUpperCase()}`, channel, advice }));
+  const subject = JSON.stringify(asked);
+  const ask = async () => ({ subject, ...(await call('HealthService/Advise', { findings: asked })) });
+  const { value } = answerTo(`advice ${id}`, subject + Math.floor(Date.now() / 5_000), ask);
+  return value?.subject === subject ? value.advice : null;
+}
 
 /** Return all findings: a condition names only its most urgent cause. */
 function findings(id, servers) {
   const rows = [...servers.keys()].flatMap((name) => (get('findings', name) ?? []).map((finding) => ({ ...finding, name })));
   rows.sort((first, second) => ORDER.indexOf(first.severity) - ORDER.indexOf(second.severity));
-  const entry = ({ name, kind, severity, quiet, since, text, remedy: advice }) =>
-    problem({ state: quiet || !STATES[severity] ? 'unknown' : severity, title: shorten(name), code: kind.replaceAll('_', '-'), since, evidence: text, advice: remedy(advice, id) });
+  const advised = adviceFor(id, rows);
+  const entry = ({ name, kind, severity, quiet, since, text, advice }, index) =>
+    problem({ state: quiet || !STATES[severity] ? 'unknown' : severity, title: shorten(name), code: kind.replaceAll('_', '-'), since, evidence: text, advice: adviceView(advised?.[index] ?? advice) });
   return rows.length > 0 && h('details', { key: 'findings', class: 'findings' }, h('summary', null, `All findings and advice: ${rows.length}`), rows.map(entry));
 }
 

@@ -1,8 +1,8 @@
 /** The conditions of a cluster or of the group, as recovery reports them. */
 
+import { adviceView, optionView } from './advice.js';
 import { h } from './dom.js';
 import { asWords, capitalised, conditionOf } from './fleet.js';
-import { remedy } from './remedies.js';
 import { ago, mark, prose } from './show.js';
 
 const ORDER = ['critical', 'warning', 'unknown', 'pending', 'paused'];
@@ -27,21 +27,21 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
   );
 
 /** Return the story of a cluster: the present, why, the one recommended action, and what happened earlier. */
-export function story({ now, why = [], action, alternatives = [], earlier }, state, cluster) {
-  const options = alternatives.map((text, index) => h('p', { key: index }, remedy(text, cluster)));
+export function story({ now, why = [], action, advice, earlier }, state) {
+  const options = (advice?.options ?? []).slice(action ? 1 : 0).map((option, index) => h('p', { key: index }, optionView(option)));
   return h(
     'article',
     { class: `story-of-cluster ${state}` },
     h('h2', null, prose(capitalised(now))),
     why.map((text, index) => h('p', { key: index }, prose(text))),
-    action ? h('p', { class: 'action' }, h('b', null, 'To do: '), remedy(action, cluster)) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
+    action ? h('p', { class: 'action' }, h('b', null, 'To do: '), optionView(advice.options[0])) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
     options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), options),
     earlier && h('p', { key: 'earlier', class: 'earlier quiet' }, 'Earlier: ', prose(earlier)),
   );
 }
 
 /** Return the conditions that are not true, the most urgent first. Unknown ones are folded if a false one is the cause of the verdict. */
-export function unmetConditions(health, advise = remedy) {
+export function unmetConditions(health, advise = adviceView) {
   const title = ({ type, status }) => `${asWords(type)}: ${status === 'false' ? 'no' : 'unknown'}`;
   const entry = (condition) =>
     problem({
@@ -50,9 +50,9 @@ export function unmetConditions(health, advise = remedy) {
       state: stateOf(condition),
       title: title(condition),
       code: condition.reason,
-      advice: [condition.accepted && ['Accepted: ', prose(condition.accepted), h('br')], advise(condition.remedy)],
+      advice: [condition.accepted && ['Accepted: ', prose(condition.accepted), h('br')], advise(condition.advice)],
     });
-  // Among equals, a blocked failover is first: its remedy may end an outage.
+  // Among equals, a blocked failover is first: its advice may end an outage.
   const rank = (condition) => 2 * ORDER.indexOf(stateOf(condition)) - (condition.reason === 'recovery-blocked' && stateOf(condition) !== 'critical');
   const unmet = (health?.conditions ?? []).filter(({ status }) => status !== 'true').sort((first, second) => rank(first) - rank(second));
   const folded = conditionOf(health, health?.cause).status === 'false' ? unmet.filter(({ status }) => status !== 'false') : [];

@@ -1,12 +1,12 @@
 /** Recoveries on a time line, and each one as a story with its own address. */
 
 import { cancel } from './actions.js';
+import { adviceView } from './advice.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { all, asWords, fleet, get, isRoutine, sentence, shorten } from './fleet.js';
 import { problem } from './health.js';
 import { candidates, lossNotice, stepList } from './plan.js';
-import { remedy } from './remedies.js';
 import { ago, dayText, duration, facts, href, mark, prose, span, timeText, unbroken } from './show.js';
 import { answerTo, update } from './updates.js';
 
@@ -112,8 +112,8 @@ function heldBack() {
 }
 
 /** Return why the recovery of a server is blocked, and how to unblock it. */
-const blockedRecovery = ([name, { cluster, blocker, reason, unblocks, since }]) =>
-  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: remedy(unblocks, cluster) });
+const blockedRecovery = ([name, { blocker, reason, advice, since }]) =>
+  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: adviceView(advice) });
 
 const PHASES = {
   suspect: 'suspect',

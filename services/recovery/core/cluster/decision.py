@@ -17,6 +17,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.advice.advice import Advice
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.instance import Instance
@@ -115,12 +116,14 @@ class Action:
         finding: Its reason, with the server and the kind of procedure.
         target: The server to adopt, or the primary that the server is compared with or attached to.
         is_reported: The finding is one of analysis; otherwise it follows from the record.
+        is_requested: It is only planned, as if an operator had requested it.
     """
 
     row: Row
     finding: Finding
     target: InstanceKey | None = None
     is_reported: bool = False
+    is_requested: bool = False
 
     @property
     def kind(self) -> RecoveryKind | None:
@@ -138,7 +141,7 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Something that primacy does not do now, with the reason and the remedy.
+    """Something that primacy does not do now, with the reason and the advice.
 
     Attributes:
         on_leader: What blocks it on the leader, as far as this node can tell.
@@ -160,9 +163,10 @@ class Wait:
         return self.row.value in _ALARMS
 
     @property
-    def has_remedy(self) -> bool:
-        """Whether its remedy rests on the record, which analysis does not have."""
-        return self.action is None or self.row is Row.ADOPT or (self.is_alarm and not self.action.is_reported)
+    def is_held(self) -> bool:
+        """Whether it has a recovery or needs a decision, and is not about to be handled."""
+        is_unconfirmed = self.action is not None and self.action.kind in (None, RecoveryKind.RECONNECT)
+        return not is_unconfirmed and self.on_leader.blocker not in (BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +178,7 @@ class DecisionInput:
         open: The procedure that is running.
         gate_time: When an operator last changed a gate of the cluster; evidence of a failure must be newer.
         is_drifting: The settings of its servers differ from its durability.
+        has_replication_account: The settings of this node have one, for servers without a channel.
         other_record: Returns the member of another cluster that has a server UUID.
         policy_of: Returns the policy of a server.
         situation: Returns the input of a plan for a server.
@@ -186,6 +191,7 @@ class DecisionInput:
     now: datetime
     gate_time: datetime | None
     is_drifting: bool
+    has_replication_account: bool
     other_record: Callable[[str], MemberRecord | None]
     policy_of: Callable[[InstanceKey], Policy]
     gate_context: Callable[[Finding], GateContext]
@@ -212,10 +218,15 @@ class DecisionInput:
         finding = Finding(record.cluster_id, record.alias, server, kind.name, _CODES[kind], True, uuid, reason)
         return Action(row, replace(finding, procedure=kind), target)
 
-    def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, remedy: str) -> Wait:
+    def rehearse(self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None) -> Plan:
+        """Return the dry run of a procedure that an operator would request."""
+        finding = Finding(self.cluster.cluster_id, "", server, kind.name, "", actionable=True, procedure=kind)
+        return self.plan(Action(Row.REPORTED, finding, target, is_requested=True))
+
+    def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
         """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between rivals."""
         code = _CODE_OF_RIVALS if kind is None else _CODES[kind]
-        blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, remedy)
+        blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, advice)
         return Wait(row, blocked, blocked)
 
 

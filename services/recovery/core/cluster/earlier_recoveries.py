@@ -17,11 +17,15 @@ from typing import Final
 from services.recovery.core.cluster.directory import keeps_primary
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.cluster.registry_gates import Closed, GateContext
+from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
+
+RELEASE_OF_BRAKE: Final = by_hand("check them").then(advised.acknowledge_all().that("ends the pause"))
 
 
 def flapping(finding: Finding, context: GateContext) -> Closed | None:
@@ -68,7 +72,7 @@ def _too_recent(context: GateContext, concerns: Callable[[Recovery], bool], reas
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
                 reason.format(remaining=_remaining(until - context.now)),
-                f"`primacy acknowledge {recovery.recovery_id} --reason WHY` ends the hold",
+                Advice.of(advised.acknowledge(recovery.recovery_id).that("ends the hold")),
                 until,
             )
     return None
@@ -90,7 +94,7 @@ def brake(finding: Finding, context: GateContext) -> Closed | None:
         BlockerKind.BRAKE,
         f"{context.brake.count} automatic recoveries started within {value_text(context.brake.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
-        "check them; then `primacy acknowledge --all --reason WHY` ends the pause",
+        RELEASE_OF_BRAKE,
         until,
     )
 
@@ -127,7 +131,7 @@ def throttle(finding: Finding, context: GateContext) -> Closed | None:
     reason = (
         f"IO threads were restarted there at {moment(max(times))}, and are not restarted again before {moment(until)}"
     )
-    return Closed(BlockerKind.ANTI_FLAPPING, reason, "wait until then", until)
+    return Closed(BlockerKind.ANTI_FLAPPING, reason, Advice.of(WaitUntil("then", until)), until)
 
 
 def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
@@ -149,16 +153,17 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
         key=lambda record: record.log_index,
         default=None,
     )
-    outcome, named = "the last attempt did not succeed", str(finding.instance)
+    outcome, acknowledge = "the last attempt did not succeed", advised.acknowledge(finding.instance)
     if last is not None:  # The journal only explains the pause, and may have evicted that recovery.
         named = last.recovery.recovery_id
+        acknowledge = advised.acknowledge(named)
         outcome = f"recovery {named} {last.recovery.state.value}: {last.recovery.error or 'it has not lasted'}"
-    acknowledge = f"`primacy acknowledge {named} --reason WHY`"
     if until == UNTIL_ACKNOWLEDGED:
-        return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, f"{acknowledge} allows the next attempt")
+        return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, Advice.of(acknowledge.that("allows the next attempt")))
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
         f"{outcome}; the next attempt is at {moment(until)} ({member.failures} failed in a row)",
-        f"remove the cause, and wait for that attempt; or {acknowledge} allows it now",
+        by_hand("remove the cause").then(WaitUntil("that attempt", until))
+        | Advice.of(acknowledge.that("allows it now")),
         until,
     )

@@ -140,7 +140,7 @@ def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wa
 
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice names the most complete member, for `adopt`."""
-    remedy = remedies.of_missing_replica(primary, evidence.manual_candidates(known))
+    remedy = remedies.of_missing_replica(known, evidence.manual_candidates(known))
     yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
@@ -152,9 +152,9 @@ def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wa
 
 def advise_backup(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. No export finds the rows that differ, so the advice is a backup, and then `rebuild`."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_fork(member, known.primary))
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_fork(known, member))
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice is `rebuild`."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_rebuild(member))
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_rebuild(known, member))

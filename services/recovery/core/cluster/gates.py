@@ -26,9 +26,11 @@ from services.recovery.core.cluster.registry_gates import (
     seen_by,
     switch,
 )
+from services.recovery.core.model import advised
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.advice.advice import Advice, Request, WaitUntil, by_hand
 from services.shared.topology.codes import code_for
 
 
@@ -47,18 +49,24 @@ class Gate:
     is_bypassed: bool = False
 
     def holds(self, finding: Finding, context: GateContext) -> Closed | None:
-        """Return why it holds back a recovery that is due, with the request that bypasses it as the last remedy."""
+        """Return why it holds back a recovery that is due, with the request that bypasses it as the last option."""
         closed = self.check(finding, context)
-        if closed is None or not self.is_bypassed or not (command := _request_for(finding)):
+        if closed is None or not self.is_bypassed or (request := _request_for(finding)) is None:
             return closed
-        return replace(closed, unblocks=f"{closed.unblocks}; or `primacy {command} {finding.instance}` starts it now")
+        return replace(closed, advice=closed.advice | Advice.of(request.that("starts it now")))
 
 
-def _request_for(finding: Finding) -> str:
-    """Return the command that starts the recovery of a finding; empty if there is none."""
-    if finding.procedure is None:
-        return "recover" if finding.actionable else ""
-    return finding.procedure.value if finding.procedure.attaches else ""
+def _request_for(finding: Finding) -> Request | None:
+    """Return the request that starts the recovery of a finding."""
+    match finding.procedure:
+        case None if finding.actionable:
+            return advised.recover(finding.instance)
+        case RecoveryKind.REJOIN:
+            return advised.rejoin(finding.instance)
+        case RecoveryKind.REBUILD:
+            return advised.rebuild(finding.instance)
+        case _:
+            return None
 
 
 def _lease(_: Finding, context: GateContext) -> Closed | None:
@@ -69,19 +77,19 @@ def _lease(_: Finding, context: GateContext) -> Closed | None:
         return Closed(
             BlockerKind.NOT_LEADER,
             "this node leads but does not hold the lease `recovery` yet",
-            "wait: the node acquires the lease automatically",
+            Advice.of(WaitUntil("the node has acquired the lease")),
         )
     if not leader.leader:
         return Closed(
             BlockerKind.NO_QUORUM,
             "the consensus group has no leader",
-            "restore contact between a majority of the nodes; recovery then continues automatically",
+            by_hand("restore contact between a majority of the nodes; recovery then continues automatically"),
         )
     where = f" at {leader.recovery_endpoint}" if leader.recovery_endpoint else ""
     return Closed(
         BlockerKind.NOT_LEADER,
         f"{leader.leader} is the leader{where} and runs all recoveries",
-        "see the list of blockers on that node",
+        Advice.of(WaitUntil("the leader has started it")),
     )
 
 
@@ -94,12 +102,12 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
         return Closed(
             BlockerKind.NOT_ACTIONABLE,
             superseded,
-            "repair that server; replicas that still replicate from it must be re-pointed",
+            by_hand("repair that server; replicas that still replicate from it must be re-pointed"),
         )
     is_unconfirmed = finding.kind.startswith("UNREACHABLE_")
     code = code_for(finding.orchestrator_code)
     reason = "its failure is not confirmed" if is_unconfirmed else f"there is no automatic recovery for {code}"
-    return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.way_out or "repair it by hand")
+    return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.advice or by_hand("repair it by hand"))
 
 
 def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
@@ -107,19 +115,21 @@ def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
     if record is None:
         return None
     reason = f"recovery {record.recovery.recovery_id} of this cluster is running"
-    return Closed(BlockerKind.RECOVERY_OPEN, reason, "wait until it ends", by=record.recovery.started_by)
+    return Closed(BlockerKind.RECOVERY_OPEN, reason, Advice.of(WaitUntil("it ends")), by=record.recovery.started_by)
 
 
 def _hooks(_: Finding, context: GateContext) -> Closed | None:
     if not context.vetoed:
         return None
-    return Closed(BlockerKind.DETECTION_HOOK, context.vetoed, "wait until the hook is called again")
+    return Closed(BlockerKind.DETECTION_HOOK, context.vetoed, Advice.of(WaitUntil("the hook is called again")))
 
 
 def _forbidden(_: Finding, context: GateContext) -> Closed | None:
     forbidden = context.forbidden
     return (
-        None if forbidden is None else Closed(forbidden.blocker, forbidden.reason, "change the setting that forbids it")
+        None
+        if forbidden is None
+        else Closed(forbidden.blocker, forbidden.reason, by_hand("change the setting that forbids it"))
     )
 
 
@@ -167,7 +177,7 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
         finding.orchestrator_code,
         closed.blocker,
         closed.reason,
-        closed.unblocks,
+        closed.advice,
         until_time=closed.until,
         by=closed.by,
     )
@@ -191,7 +201,7 @@ def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
     if closed is None:
         text = gate.passed if isinstance(gate.passed, str) else gate.passed(finding, context)
         return GateState(gate.name, open=True, description=text)
-    return GateState(gate.name, open=False, description=closed.reason, unblocks=closed.unblocks)
+    return GateState(gate.name, open=False, description=closed.reason, advice=closed.advice)
 
 
 def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | None:

@@ -112,5 +112,5 @@ def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, 
         on_leader = _blocker(action, known, despite="lease") or blocked
     elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
         plan = known.plan(action) if finding.actionable and action.kind is not None else None
-        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {remedies.advice(plan)}")
+        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {remedies.planned(plan)}")
     decision.waits.append(Wait(action.row, blocked, on_leader, action))

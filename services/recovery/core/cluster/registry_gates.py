@@ -21,12 +21,14 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.model import advised
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.step import RecoveryState
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
-from services.shared.registry.policy import FIELDS, Mode, Policy, option_name, value_text
+from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, option_name, value_text
 from services.shared.topology.snapshot import scope_argument
 
 COUNT_SETTING: Final = "brake.recoveries"
@@ -155,7 +157,7 @@ class Closed:
 
     blocker: BlockerKind
     reason: str
-    unblocks: str
+    advice: Advice
     until: datetime | None = None
     by: str = ""
 
@@ -163,15 +165,16 @@ class Closed:
 Check = Callable[[Finding, GateContext], Closed | None]
 
 
-def remedy_of(scope: Scope | None, registry: Registry) -> str:
-    """Return how to let recovery act if a policy forbids it, in one sentence.
+def allowing_changes(scope: Scope | None, registry: Registry) -> Advice:
+    """Return how to let recovery act if a policy forbids it.
 
     Args:
         scope: Scope of the policy; None = it is a setting of the node.
     """
     if scope is None:
-        return "recovery.policy = act allows recoveries by this node"
-    return f"`primacy policy set {_name(scope, registry) or 'fleet'} --mode act --reason WHY` allows recoveries"
+        return by_hand("recovery.policy = act allows recoveries by this node")
+    request = advised.set_policy(scope, _name(scope, registry) or "fleet", mode=Mode.ACT)
+    return Advice.of(request.that("allows recoveries"))
 
 
 def policy(_: Finding, context: GateContext) -> Closed | None:
@@ -181,8 +184,8 @@ def policy(_: Finding, context: GateContext) -> Closed | None:
     reason = f"the mode is `{mode.value}`, from {source}, so no server is changed, not even on request"
     stored = context.policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
-    remedy = remedy_of(context.policy.scope_of("mode"), context.registry)
-    return Closed(BlockerKind.POLICY, reason, remedy, until, stored.written.owner)
+    advice = allowing_changes(context.policy.scope_of("mode"), context.registry)
+    return Closed(BlockerKind.POLICY, reason, advice, until, stored.written.owner)
 
 
 def switch(_: Finding, context: GateContext) -> Closed | None:
@@ -192,7 +195,7 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
     return Closed(
         BlockerKind.RECOVERIES_DISABLED,
         f"automatic recoveries are disabled for all clusters by {author(setting.written)}",
-        "`primacy setting set recoveries on --reason WHY` enables them",
+        Advice.of(advised.enable_recoveries()),
         by=setting.written.owner,
     )
 
@@ -203,8 +206,8 @@ def pause(finding: Finding, context: GateContext) -> Closed | None:
         return None
     until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
     reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"
-    unblocks = f"`primacy resume {finding.cluster_alias or finding.cluster_id}` ends the pause"
-    return Closed(BlockerKind.PAUSED, reason, unblocks, paused.end_time, paused.owner)
+    advice = Advice.of(advised.resume(finding.cluster_alias or finding.cluster_id))
+    return Closed(BlockerKind.PAUSED, reason, advice, paused.end_time, paused.owner)
 
 
 def downtime(finding: Finding, context: GateContext) -> Closed | None:
@@ -212,11 +215,12 @@ def downtime(finding: Finding, context: GateContext) -> Closed | None:
     if item is not None:
         scope, end_time = Scope.of(item), end_of(item)
         reason = f"{scope} is in downtime until {moment(end_time)}, by {author(item.written)}"
-        unblocks = f"`primacy downtime end {_name(scope, context.registry)}` ends the downtime; or wait until it ends"
-        return Closed(BlockerKind.DOWNTIME, reason, unblocks, end_time, item.written.owner)
+        end = advised.end_downtime(scope, _name(scope, context.registry))
+        advice = Advice.of(end) | Advice.of(WaitUntil("it ends", end_time))
+        return Closed(BlockerKind.DOWNTIME, reason, advice, end_time, item.written.owner)
     if not finding.downtimed:
         return None
-    return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", "wait until it ends")
+    return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", Advice.of(WaitUntil("it ends")))
 
 
 def _name(scope: Scope, registry: Registry) -> str:
@@ -232,11 +236,13 @@ def observers(finding: Finding, context: GateContext) -> Closed | None:
     reason = finding.observation.reason_to_wait(context.policy.min_observers, context.policy.without_observers)
     if not reason:
         return None
-    cluster = _name(Scope(finding.cluster_id), context.registry)
-    asking_fewer = f"`primacy policy set {cluster} --observers 1 --without act --reason WHY`"
-    unblocks = f"wait for the same result on enough nodes; or {asking_fewer} lets one node decide"
+    scope = Scope(finding.cluster_id)
+    alone = advised.set_policy(
+        scope, _name(scope, context.registry), min_observers=1, without_observers=WithoutObservers.ACT
+    )
+    advice = Advice.of(WaitUntil("enough nodes have the same result")) | Advice.of(alone.that("lets one node decide"))
     stored = context.policy.sources.get("min_observers", pb.Policy())
-    return Closed(BlockerKind.OBSERVERS, reason, unblocks, by=stored.written.owner)
+    return Closed(BlockerKind.OBSERVERS, reason, advice, by=stored.written.owner)
 
 
 def seen_by(finding: Finding, _: GateContext) -> str:

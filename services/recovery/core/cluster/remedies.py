@@ -1,42 +1,47 @@
-"""Why the decision waits, and what an operator can do; each function returns the reason and the remedy. Pure."""
+"""Why the decision waits, and what an operator can do; each function returns the reason and the advice. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
+from operator import or_
 
+from services.recovery.core.cluster import rehearsed
 from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.registry_gates import Closed
-from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.advice.advice import NO_ADVICE, Advice, AdviceStep, ByHand, StartServer, by_hand
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
-from services.shared.registry.policy import LossRule, Policy
+from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.remedy import durability_command, return_without_gtids
 from services.shared.topology.role import Role
 
 
-def of_rivals(known: DecisionInput) -> tuple[str, str]:
+def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
     """Compare the primary with the members that contest it. The first advice keeps the best one: see `_best_first`."""
     primary, contenders = known.primary, known.cluster.contenders
     if silent := [member for member in contenders if member.is_absent]:
-        without_it = f"`primacy failover {primary.key}` promotes another replica"
         if primary.reading is not None or len(silent) < len(contenders):
-            without_it = f"if it is permanently gone: `primacy forget {silent[0].key}`"
-        return f"{silent[0].key} may have been promoted, and does not respond", f"start it; or {without_it}"
+            without_it = rehearsed.forgetting(silent[0].key)
+        else:
+            without_it = Advice.of(advised.failover(primary.key).that("promotes another replica"))
+        start = Advice.of(StartServer(silent[0].key, with_data=True))
+        return f"{silent[0].key} may have been promoted, and does not respond", start | without_it
 
     reason = "; ".join(_rivalry(rival, primary) for rival in contenders)
     if primary.takes_writes and not any(rival.takes_writes for rival in contenders):
-        return reason, f"{_rebuild(contenders[0])}; or {_split(contenders[0].key)}"
+        return reason, rehearsed.rebuild(known, contenders[0].key) | Advice.of(advised.split(contenders[0].key))
     responding = [member for member in (primary, *contenders) if not member.is_absent]
     writers = [member for member in responding if member.takes_writes]
     # A read-only rival cannot be adopted beside a writer.
     choices = [member for member in responding if member is primary or member in (writers or responding)]
-    adoptions = (_adoption(member, primary) for member in _best_first(choices, known))
-    return reason, "; or ".join((*adoptions, *(_split(rival.key) for rival in contenders)))
+    adoptions = (rehearsed.adoption(known, member) for member in _best_first(choices, known))
+    return reason, reduce(or_, (*adoptions, *(Advice.of(advised.split(rival.key)) for rival in contenders)))
 
 
 def _rivalry(rival: Member, primary: Member) -> str:
@@ -44,14 +49,6 @@ def _rivalry(rival: Member, primary: Member) -> str:
     beside = f", and the primary {primary.key} takes writes too" if rival.takes_writes and primary.takes_writes else ""
     has, lacks = _amount(rival.compared_with(primary)), _amount(primary.compared_with(rival))
     return f"{rival.key} {how}{beside} ({rival.key} has {has} that {primary.key} lacks, and lacks {lacks})"
-
-
-def _adoption(member: Member, primary: Member) -> str:
-    opening = f", and `primacy read-only {member.key} off` opens it"
-    is_closed = member.is_read_only and not (member is primary and primary.has_restarted)  # That one is reopened.
-    return (
-        f"`primacy adopt {member.key} --accept-loss` keeps it, and gives up what it lacks{opening if is_closed else ''}"
-    )
 
 
 def _best_first(members: Sequence[Member], known: DecisionInput) -> list[Member]:
@@ -83,126 +80,122 @@ def _most_complete(members: Sequence[Member]) -> list[Member]:
     return sorted(members, key=lacking)
 
 
-def of_missing_replica(primary: Member, candidates: Sequence[Member]) -> tuple[str, str]:
-    best = _most_complete(candidates)[0]
-    reset = f"`primacy replication reset {best.key}`, then " if best.reading and best.reading.sources else ""
-    return (
-        f"{primary.key} has failed, and no replica with all its data responds",
-        f"start it with its data at this address, or one of its replicas; if they are permanently gone: {reset}"
-        f"`primacy adopt {best.key} --accept-loss` gives up what {best.key} lacks, and"
-        f" `primacy read-only {best.key} off` opens it",
-    )
+def of_missing_replica(known: DecisionInput, candidates: Sequence[Member]) -> tuple[str, Advice]:
+    primary, adoption = known.primary.key, rehearsed.adoption(known, _most_complete(candidates)[0])
+    reason = f"{primary} has failed, and no replica with all its data responds"
+    return reason, _start_with_data(primary) | adoption.when("they are permanently gone")
 
 
-def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, str]:
+def _start_with_data(primary: InstanceKey) -> Advice:
+    return Advice.of(StartServer(primary, with_data=True)) | by_hand("start one of its replicas")
+
+
+def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, Advice]:
     names = ", ".join(str(server.key) for server in replicas)
-    return (
-        f"{primary.key} has restarted without transactions that it had, and {names} may have them",
-        f"start {names}; or `primacy forget {replicas[0].key}` gives up what only that server has",
-    )
+    start = Advice.of(*(StartServer(server.key, with_data=True) for server in replicas))
+    forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="what only that server has"))
+    return f"{primary.key} has restarted without transactions that it had, and {names} may have them", start | forget
 
 
-def of_rebuild(server: Member) -> tuple[str, str]:
+def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
+    advice = rehearsed.rebuild(known, server.key)
     if server.other_server is not None:
-        return f"{server.key} has returned without the data that it had as the primary", _rebuild(server)
+        return f"{server.key} has returned without the data that it had as the primary", advice
     if server.role is Role.COPYING:
-        return f"a copy to {server.key} was not completed", f"`primacy rebuild {server.key}` copies it again"
+        return f"a copy to {server.key} was not completed", advice
     if server.instance is not None and server.instance.allows_anonymous:
-        return f"{server.key} may have transactions that the primary lacks", return_without_gtids(server.key)
-    return f"the data of {server.key} differs from that of the primary", _rebuild(server)
+        return f"{server.key} may have transactions that the primary lacks", advice
+    return f"the data of {server.key} differs from that of the primary", advice
 
 
-def of_fork(server: Member, primary: Member) -> tuple[str, str]:
-    is_noted = primary.instance is None or primary.instance.rewind is None
-    noted = "" if is_noted else f"`primacy acknowledge --rewind {primary.key} --reason WHY`, and "
-    return (
-        f"{server.key} cannot be compared: {FORKED}",
-        f"back it up; then {noted}`primacy rebuild {server.key}` replaces its data, and gives up the rows that differ",
-    )
+def of_fork(known: DecisionInput, server: Member) -> tuple[str, Advice]:
+    return f"{server.key} cannot be compared: {FORKED}", rehearsed.rebuild(known, server.key)
 
 
-def _rebuild(server: Member) -> str:
-    return f"`primacy rebuild {server.key}` exports what the primary lacks, and replaces its data"
+def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[AdviceStep]:
+    """Return the steps after which the policy allows any loss; none if it does already."""
+    policy, values = known.cluster.policy, dict[str, object]()
+    if policy.is_strict:
+        values["durability"] = Durability.ASYNC
+    if policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
+        values["loss_rule"] = LossRule.AVAILABILITY_FIRST
+    if "loss_rule" in values and policy.fence_required:  # No policy may have both.
+        values["fence_required"] = False
+    if not values:
+        return []
+    check = [ByHand(f"make sure that {failed} takes no writes")] if "fence_required" in values else []
+    return [*check, rehearsed.policy_change(known, **values).that(gives_up="what no replica has")]
 
 
-def _split(server: InstanceKey) -> str:
-    return f"`primacy split {server} --name NEW` keeps it as a cluster of its own"
+def _of_loss(known: DecisionInput, action: Action) -> Advice:
+    """Return how an operator avoids or accepts the loss for which a failover is refused."""
+    start = Advice.of(StartServer(action.server, with_data=True))
+    if acceptance := _acceptance_of_loss(known, action.server):
+        return start | Advice.of(*acceptance)
+    request = advised.recover(action.server) if action.is_reported else advised.failover(action.server)
+    replicas = NO_ADVICE if action.row is Row.OTHER_SERVER else by_hand("start its silent replicas")
+    return start | replicas | Advice.of(request.that(gives_up="what no replica has"))
 
 
-def _of_loss(policy: Policy, action: Action, scope: str) -> str:
-    """Return how an operator accepts the loss for which a failover is refused."""
-    start, is_strict = f"start {action.server} with its data", policy.durability and policy.durability.is_strict
-    warning = ""
-    if is_strict:
-        accept = durability_command(scope, "async")
-    elif policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
-        accept = f"`primacy policy set {scope} --loss availability-first --reason WHY`"
-        if policy.fence_required:  # No policy may have both.
-            accept = f"`primacy policy set {scope} --loss availability-first --no-fence --reason WHY`"
-            warning = f", and promotes without a fence: first make sure that {action.server} takes no writes"
-    elif action.row is Row.OTHER_SERVER:
-        accept = f"`primacy failover {action.server}`"
-    else:
-        start = f"start {action.server} or its silent replicas"
-        accept = f"`primacy {'recover' if action.is_reported else 'failover'} {action.server}`"
-    return f"{start}; or {accept} gives up what no replica has{warning}"
+def _demotion(server: InstanceKey) -> Advice:
+    demote = advised.read_only(server, on=True).that(gives_up="what only that server has")
+    return Advice.of(demote) | Advice.of(advised.split(server))
 
 
-def _of_other_writer(known: DecisionInput, action: Action) -> str:
+def _of_other_writer(known: DecisionInput, action: Action) -> Advice:
     for server in known.cluster.servers:
         if server.takes_writes and server.key != action.server and server.group is None:
-            return f"`primacy read-only {server.key} on` gives up what only that server has; or {_split(server.key)}"
-    return "decide which server is the primary, and make the others read-only"
+            return _demotion(server.key)
+    return by_hand("decide which server is the primary, and make the others read-only")
 
 
-def _of_attachment(known: DecisionInput, action: Action) -> str:
-    situation, cure = known.situation(action.server), "remove the cause"
-    wanted = instance_of(situation.snapshot, action.target).version_numbers if action.target is not None else ()
-    if () < situation.primary.version_numbers < wanted and not situation.policy.lower_replica_version_allowed:
-        cure = f"upgrade {action.server} to version {'.'.join(map(str, wanted))}, that of the primary"
-    return f"{cure}; it then returns automatically"
-
-
-def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> str:
-    """Return the remedy for a failover for which only a standby is left; empty for any other refusal."""
+def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
+    """Return the advice for a failover for which only a standby is left; none for any other refusal."""
     banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
-    standby = next((server.record.subcluster for server in known.cluster.responding if server.key in banned), "")
-    if not standby or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
-        return ""
-    return (
-        f"start {action.server} with its data, or one of its replicas;"
-        f" or `primacy failover {action.server} --to {standby}` promotes the standby, and states the loss"
-    )
+    successor = next((server for server in known.cluster.responding if server.key in banned), None)
+    if successor is None or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
+        return NO_ADVICE
+    request = advised.failover(action.server, successor.record.subcluster)
+    promotion = Advice.of(request.that("promotes the standby, and states the loss"))
+    requested = known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
+    if requested.successor is None:
+        promotion = promotion.after(
+            *_acceptance_of_loss(known, action.server) or [rehearsed.obstacle(requested.refusal_reason)]
+        )
+    return _start_with_data(action.server) | promotion
 
 
 def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
     reason = plan.refusal_reason
     if action.row is Row.ADOPT and action.target is not None:
-        remedy = (
-            f"`primacy adopt {action.target} --accept-loss` keeps it, and gives up what it lacks; or"
-            f" `primacy read-only {action.target} on` gives up what only it has; or {_split(action.target)}"
-        )
-        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
+        successor = known.cluster.member_at(action.target)
+        advice = (rehearsed.adoption(known, successor) if successor else NO_ADVICE) | _demotion(action.target)
+        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", advice)
     if any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
         reason = reason if action.is_reported else f"{action.finding.description}; {reason}"
-        scope = known.cluster.snapshot.scope_argument(action.finding.cluster_id)
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known.cluster.policy, action, scope))
-    if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
-        return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
-    if remedy := _of_standby(known, action, plan):
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
+    if advice := _of_standby(known, action, plan):
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     if plan.refusal is PlanRefusal.NOT_ENABLED:
-        return Closed(BlockerKind.POLICY, reason, "enable it in the policy (`primacy policy show`); or recover by hand")
+        reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
+        advice = (
+            rehearsed.writes(known, action.server) if reopens else by_hand("enable it in the policy", "recover by hand")
+        )
+        return Closed(BlockerKind.POLICY, reason, advice)
     if action.kind is not None and action.kind.attaches:
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_attachment(known, action))
+        attach = rehearsed.rebuild if action.kind is RecoveryKind.REBUILD else rehearsed.attachment
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(known, action.server))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(known, action))
-    remedy = f"repair or add a replica, or change the policy; `primacy plan {action.server}` shows each replica"
-    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
+    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, of_no_candidate(action.server))
 
 
-def advice(plan: Plan | None) -> str:
+def of_no_candidate(primary: InstanceKey) -> Advice:
+    return by_hand(f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica")
+
+
+def planned(plan: Plan | None) -> str:
     """Return what the mode `advise` adds to a blocker; None: no recovery exists."""
     if plan is None:
         return "and no recovery exists for it"

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
+from services.shared.advice.advice import Advice
 from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.errors import DomainError
 
@@ -179,12 +180,11 @@ class ObserveOnly(DomainError):
 
     policy: str
     source: str
-    remedy: str
+    advice: Advice
 
     def __str__(self) -> str:
-        return (
-            f"the mode is `{self.policy}`, from {self.source}: no server is changed, not even on request; {self.remedy}"
-        )
+        effect = "no server is changed, not even on request"
+        return f"the mode is `{self.policy}`, from {self.source}: {effect}; {self.advice.text}"
 
 
 class LeaseLost(Exception):

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.registry.observers import Observation
 from services.shared.topology.key import InstanceKey
 
@@ -51,7 +52,7 @@ class Finding:
     evidence_time: datetime | None = None
     calls_for_recovery: bool = True
     observation: Observation = field(default_factory=Observation)
-    way_out: str = ""
+    advice: Advice = NO_ADVICE
     co_primary: bool = False
     connection_test_time: datetime | None = None
     procedure: RecoveryKind | None = None
@@ -92,7 +93,7 @@ class GateState:
     name: str
     open: bool
     description: str
-    unblocks: str = ""
+    advice: Advice = NO_ADVICE
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +105,7 @@ class BlockedFinding:
     orchestrator_code: str
     blocker: BlockerKind
     reason: str
-    unblocks: str = ""
+    advice: Advice = NO_ADVICE
     since_time: datetime | None = None
     until_time: datetime | None = None
     by: str = ""

@@ -21,6 +21,7 @@ from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import Veto, loss_veto, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_in_relay_log, outcome
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
+from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import record_outage
@@ -59,7 +60,6 @@ from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.remedy import durability_command
 
 DEADLINE: Final = timedelta(minutes=5)
 """How long a failover waits for appliers that make progress while another replica could be promoted, if policy puts

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
@@ -35,7 +36,6 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.remedy import durability_command
 from services.shared.topology.snapshot import TopologySnapshot
 
 _SHORT_WAIT: Final = timedelta(minutes=1)
@@ -209,15 +209,25 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
         return PlanRefusal.VETO, f"{server.key} is a primary, and a primary is never rebuilt"
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
         return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
-    acknowledging = _acknowledging(primary, situation)
-    is_required = server.key in acknowledging and len(acknowledging) <= (primary.semi_sync.wait_for_replica_count or 1)
-    if primary.semi_sync.source_enabled and is_required:
+    if _is_awaited(server, primary, situation):
         scope = situation.snapshot.scope_argument(primary.cluster_id)
         return PlanRefusal.VETO, (
             f"commits on {primary.key} would wait for {server.key} during the copy:"
             f" add a replica that acknowledges, or {durability_command(scope, 'async')} until the rebuild ends"
         )
     return None
+
+
+def commits_prevent_copy(server: Instance, primary: Instance, situation: Situation) -> bool:
+    """Return whether a rebuild is refused for as long as the commits of the primary wait for replicas."""
+    is_only_donor = len(_donors(server, primary, situation)) == 1
+    return _is_awaited(server, primary, situation) or (is_only_donor and _commits_wait(primary, situation))
+
+
+def _is_awaited(server: Instance, primary: Instance, situation: Situation) -> bool:
+    acknowledging = _acknowledging(primary, situation)
+    is_required = server.key in acknowledging and len(acknowledging) <= (primary.semi_sync.wait_for_replica_count or 1)
+    return bool(primary.semi_sync.source_enabled) and is_required
 
 
 def _acknowledging(primary: Instance, situation: Situation) -> list[InstanceKey]:

@@ -65,7 +65,7 @@ def plan_rejoin(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} is the current primary")
     if primary.key in server.sources and server.replicating and server.read_only and not silence(server):
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} already replicates from {primary.key}")
-    if obstacle := why_not_attach(server, primary, situation) or _why_data_differs(server, primary, situation):
+    if obstacle := why_not_attach(server, primary, situation) or why_data_differs(server, primary, situation):
         return refused(situation, (), *obstacle)
     loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
     return situation.plan(primary.key, [attach_step(server, primary.key)], loss, followers=(server.key,))
@@ -100,7 +100,8 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
     return None
 
 
-def _why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+    """Return why a server cannot follow the primary with the data that it has."""
     known, rebuild = situation.extra, f"`primacy rebuild {server.key}`"
     if situation.cluster.is_forked(server):
         return PlanRefusal.QUARANTINED, f"{server.key} cannot be compared: {FORKED}; back it up, then {rebuild}"

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model import advised
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.fence import require
@@ -39,7 +40,7 @@ from services.shared.topology.channel import (
     UpstreamState,
 )
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import channel_of, command_for, described
+from services.shared.topology.upstreams import channel_of, described
 
 
 def reconcile_upstreams(run: Run) -> Procedure[None]:
@@ -180,6 +181,7 @@ def why_upstream_stays(server: Instance, situation: Situation) -> str:
     }
     for channel in server.upstreams:
         if channel.name not in decided:
-            accept, remove = (command_for(verb, server.key, channel) for verb in ("accept", "remove"))
+            requests = advised.accept_upstream, advised.remove_upstream
+            accept, remove = (request(str(server.key), channel.name).that().text for request in requests)
             return f"{server.key} has {described(channel)}, which is not accepted as an upstream: {accept}, or {remove}"
     return ""

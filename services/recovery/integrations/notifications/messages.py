@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
 from typing import Final
 
+from primacy.advice.v1.advice_pb2 import Advice
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
 
@@ -18,11 +19,11 @@ from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.verdict import cause_of, headline_of, is_explained_by, type_name, verdict_of
+from services.shared.advice.convert import advice_to_proto, labelled
 from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.items import moment
 from services.shared.topology.codes import code_for
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.remedy import actions_of
 
 _MOST_TITLES: Final = 20
 _LONGEST_GTID_SET: Final = 200
@@ -143,7 +144,6 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
     """Return the message about a finding that needs a recovery but is blocked; None = the finding has just ended."""
     cluster = blocked.cluster_id if finding is None else finding.cluster_alias or finding.cluster_id
     begin_time = blocked.since_time if finding is None else finding.detect_time
-    to_do, *alternatives = actions_of(blocked.unblocks) or ["`primacy blockers` shows what blocks it"]
     return Notification(
         Severity.CRITICAL,
         cluster,
@@ -151,8 +151,7 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
         (
             f"Problem: {code_for(blocked.orchestrator_code)} at {blocked.instance}{_since(begin_time)}.",
             f"Blocked, because {blocked.reason.rstrip('.')}.",
-            f"To do: {to_do}.",
-            *(f"Or: {alternative}." for alternative in alternatives),
+            *_advice_lines(advice_to_proto(blocked.advice)),
         ),
         f"blocked {blocked.instance} {blocked.blocker.value}",
         begin_time,
@@ -162,15 +161,13 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
 def of_condition(condition: Condition, cluster: str = "") -> Notification:
     """Return the message about a condition of a cluster, or of the group, that is not true."""
     state = "false" if condition.status == Condition.STATUS_FALSE else "unknown"
-    to_do, *alternatives = actions_of(condition.remedy) or ["`primacy status` shows more"]
     return Notification(
         Severity.CRITICAL if verdict_of(condition) == health_pb2.VERDICT_CRITICAL else Severity.WARNING,
         cluster,
         f"{cluster or 'primacy'}: {condition.evidence.rstrip('.')}",
         (
             f"Problem: {type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
-            f"To do: {to_do}.",
-            *(f"Or: {alternative}." for alternative in alternatives),
+            *_advice_lines(condition.advice),
         ),
         f"{condition.reason} {_server_of(condition) or cluster or condition.evidence.partition(':')[0]}",
         _begin_of(condition),
@@ -182,6 +179,10 @@ def _of_alarm(alarm: Condition, cluster: health_pb2.ClusterHealth) -> Notificati
     notification = of_condition(alarm, cluster.name)
     is_outage = cluster.story.writes not in _NO_OUTAGE and alarm == cause_of(cluster.conditions)
     return replace(notification, title=headline_of(cluster)) if is_outage else notification
+
+
+def _advice_lines(advice: Advice) -> Iterator[str]:
+    return (f"{label}: {text}." for label, text in labelled(advice))
 
 
 def of_lost_quorum(fleet: health_pb2.FleetHealth, now: datetime) -> Notification | None:

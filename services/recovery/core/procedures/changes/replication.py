@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
@@ -31,7 +32,6 @@ from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
-from services.shared.topology.remedy import durability_command
 
 
 def plan_start(context: ChangeContext) -> ChangePlan:

@@ -18,6 +18,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
 from services.recovery.core.cluster.situation import instance_of, silence
+from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer
@@ -42,7 +43,6 @@ from services.shared.registry.policy import Durability
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.remedy import durability_command
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
@@ -295,7 +295,7 @@ def _return(place: Workplace, entry: DrainedServer, owner: str, *, await_restart
     for condition in place.conditions:
         if condition.status != Condition.STATUS_TRUE and condition.instance == str(server.key):
             if condition.type == Condition.TYPE_CONSISTENT and condition.status == Condition.STATUS_FALSE:
-                raise WorkRefused(f"{server.key} stays drained: {condition.evidence}; {condition.remedy}")
+                raise WorkRefused(f"{server.key} stays drained: {condition.evidence}; {condition.advice.text}")
             return Waiting(condition.evidence, server.key)
     return None
 

@@ -163,7 +163,7 @@ def _require_health(place: Workplace) -> Waiting | None:
     problems = [cause for cause in place.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
     for problem in problems:
         if not problem.pending:
-            raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.remedy}")
+            raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")
     if not place.conditions:
         return Waiting(f"{place.record.alias} has not been analysed yet")
     return Waiting(problems[0].evidence) if problems else None

@@ -1,8 +1,7 @@
-"""Reads commands with the parser of the real command line, and finds them in remedies."""
+"""Reads commands with the parser of the real command line."""
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,9 +11,7 @@ from typing import Any, Final
 import typer
 
 from services.ctl.app import TASKS, app
-from services.shared.topology.remedy import actions_of
 
-_COMMAND: Final = re.compile(r"`primacy ([^`]+)`")
 _ONLY_SHOW: Final = frozenset(
     {*TASKS["See the state of clusters"], *TASKS["Investigate a problem"], "plan", "show", "list", "export"}
 )
@@ -67,20 +64,6 @@ def with_reason(line: str) -> str:
     return f"{line} --reason simulation" if is_required and "--reason" not in line else line
 
 
-def commands_in(remedy: str) -> list[str]:
-    """Return the words after `primacy` of each command."""
-    return _COMMAND.findall(remedy)
-
-
-def alternatives(remedy: str) -> list[tuple[str, ...]]:
-    """Return the commands of each action in a remedy, without those that only show something.
-
-    A command that the parser rejects is included: the operator tries it.
-    """
-    actions = map(commands_in, actions_of(remedy))
-    return [tuple(line for line in lines if why_rejected(line) or parse(line).changes_something) for lines in actions]
-
-
 @cache
 def why_rejected(line: str) -> str:
     """Return why a command cannot be pasted into a shell as it is; empty if it can."""
@@ -89,8 +72,3 @@ def why_rejected(line: str) -> str:
     except Exception as error:  # noqa: BLE001  Typer does not export the errors of its parser.
         return f"`primacy {line}` is not accepted by the command line: {error!r}"
     return ""
-
-
-def why_not_runnable(remedy: str) -> str:
-    """Return the error for the first command of a remedy that the parser rejects; empty if there is none."""
-    return next(filter(None, map(why_rejected, commands_in(remedy))), "")

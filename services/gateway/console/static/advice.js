@@ -1,0 +1,57 @@
+/** Advice: its sentence, followed by a button for each of its requests that opens the dialog of that request. */
+
+import * as actions from './actions.js';
+import { h } from './dom.js';
+import { clusterId, shorten, summary } from './fleet.js';
+import { prose } from './show.js';
+
+const aliasOf = (cluster) => (clusterId(cluster) ? summary(clusterId(cluster)).alias : cluster);
+
+/** Return the entry of a request that names only a server. */
+const onServer = (label, action) => ({ instance }) => [`${label} ${instance}`, () => action(instance)];
+
+/** Return the entry of a topology change, whose dialog sends the whole request. */
+const change = (method, label, more) => (request) => {
+  const title = `${label} ${request.instance}`;
+  return [title, () => actions.change(method, title, 'Confirm', request, more)];
+};
+
+/** By the name of a method, a function from its request to the label and the action of its button. Others have none. */
+const BUTTONS = {
+  Acknowledge: (request) => [request.recovery_id ? 'Acknowledge the recovery' : 'Acknowledge the recoveries', () => actions.acknowledge(request)],
+  AcknowledgeRewind: onServer('Acknowledge the rewind of', actions.acknowledgeRewind),
+  StartFailover: ({ cluster, standby }) => [standby ? `Fail over to ${standby}` : 'Fail over', () => actions.failover(cluster, aliasOf(cluster), undefined, standby)],
+  StartSwitchover: ({ cluster }) => ['Switch over', () => actions.switchover(cluster, aliasOf(cluster))],
+  StartRecovery: onServer('Recover', actions.recover),
+  StartRejoin: onServer('Rejoin', actions.rejoin),
+  StartRebuild: (request) => [`Rebuild ${request.instance}`, () => actions.rebuild(request.instance, request)],
+  StartReplication: change('StartReplication', 'Start replication of'),
+  RestartReplication: change('RestartReplication', 'Restart replication of'),
+  Reattach: change('Reattach', 'Reattach'),
+  SkipTransaction: change('SkipTransaction', 'Skip the transaction on', { isRisky: true, text: 'This only makes the GTID sets equal. The data may still differ: compare it.' }),
+  SetSemiSync: change('SetSemiSync', 'Change semi-sync of'),
+  SetReadOnly: ({ instance, read_only: value }) => [`Make ${instance} ${value ? 'read-only' : 'writable'}`, () => actions.setReadOnly(instance, value)],
+  Discover: onServer('Discover', actions.discover),
+  ForgetMembers: onServer('Forget', actions.forget),
+  DeleteServerKey: onServer('Delete the pinned key of', actions.deleteServerKey),
+  ResumeCluster: ({ cluster }) => [`Resume ${cluster}`, () => actions.resume(cluster)],
+  EndDowntime: ({ instance, cluster }) => [`End the downtime of ${instance ?? aliasOf(cluster)}`, () => actions.endDowntime(instance ?? cluster)],
+  SetPolicy: (request, command) => ['Change the policy', () => actions.setPolicy(request, command)],
+  SetSetting: ({ value }) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)],
+};
+
+function button({ method, body, command }) {
+  const title = `primacy ${command}`;
+  const [label, action] = BUTTONS[method.split('/')[1]]?.(JSON.parse(body), title) ?? [];
+  return label && h('button', { type: 'button', class: 'advised', title, onclick: action }, shorten(label));
+}
+
+function view(text, options) {
+  const requests = new Map(options.flatMap(({ steps = [] }) => steps.filter(({ request }) => request).map(({ request }) => [request.command, request])));
+  const buttons = [...requests.values()].map(button).filter(Boolean);
+  return [prose(text), buttons.length > 0 && h('span', { class: 'advised-requests' }, buttons)];
+}
+
+export const optionView = (option) => view(option.text, [option]);
+
+export const adviceView = (advice) => advice?.options && view(advice.text, advice.options);

@@ -1,0 +1,197 @@
+"""The requests that advice names, each with the command that sends it. Pure.
+
+A test runs each command, and compares what it sends with the request. An effect is given here if it is always the same.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from services.shared.advice.advice import Request
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import option_name, policy_json, value_text
+from services.shared.topology.key import InstanceKey
+
+_RECOVERY: Final = "primacy.recovery.v1.RecoveryService/"
+_TOPOLOGY: Final = "primacy.recovery.v1.TopologyService/"
+_CLUSTER: Final = "primacy.recovery.v1.ClusterService/"
+_REGISTRY: Final = "primacy.consensus.v1.RegistryService/"
+_WHY: Final = ("--reason", "WHY")
+
+# Recoveries.
+
+
+def recover(server: InstanceKey) -> Request:
+    return Request.of(_RECOVERY + "StartRecovery", {"instance": server}, "recover", server)
+
+
+def failover(primary: InstanceKey, standby: str = "") -> Request:
+    fields, target = {"cluster": primary, "standby": standby}, ("--to", standby) if standby else ()
+    return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, *target)
+
+
+def switchover(primary: InstanceKey) -> Request:
+    fields = {"cluster": primary, "choose_successor": True, "start_replication": True}
+    return Request.of(_RECOVERY + "StartSwitchover", fields, "switchover", primary, "--choose")
+
+
+def rejoin(server: InstanceKey) -> Request:
+    return Request.of(_RECOVERY + "StartRejoin", {"instance": server}, "rejoin", server)
+
+
+def rebuild(server: InstanceKey, *, from_primary: bool = False) -> Request:
+    fields, donor = {"instance": server, "primary_donor": from_primary}, ("--from-primary",) * from_primary
+    return Request.of(_RECOVERY + "StartRebuild", fields, "rebuild", server, *donor)
+
+
+def acknowledge(target: str | InstanceKey) -> Request:
+    """Return the request for one recovery, given its ID, or for all recoveries of a server."""
+    fields = {"instance" if isinstance(target, InstanceKey) else "recovery_id": target}
+    return Request.of(_RECOVERY + "Acknowledge", fields, "acknowledge", target, *_WHY)
+
+
+def acknowledge_all() -> Request:
+    return Request.of(_RECOVERY + "Acknowledge", {"all": True}, "acknowledge", "--all", *_WHY)
+
+
+def acknowledge_rewind(server: InstanceKey) -> Request:
+    method = "primacy.discovery.v1.DiscoveryService/AcknowledgeRewind"
+    return Request.of(method, {"instance": server}, "acknowledge", "--rewind", server, *_WHY)
+
+
+def export_errant(server: InstanceKey) -> Request:
+    method = "primacy.recovery.v1.ExportService/ExportErrant"
+    return Request.of(method, {"instance": server}, "errant", "export", server)
+
+
+# Changes of one server. An empty channel is the only one.
+
+
+def read_only(server: InstanceKey, *, on: bool) -> Request:
+    fields = {"instance": server, "read_only": on}
+    return Request.of(_TOPOLOGY + "SetReadOnly", fields, "read-only", server, value_text(on))
+
+
+def start_replication(server: InstanceKey, channel: str = "") -> Request:
+    return _of_channel("StartReplication", "start", server, channel)
+
+
+def restart_replication(server: InstanceKey, channel: str = "") -> Request:
+    return _of_channel("RestartReplication", "restart", server, channel)
+
+
+def reset_replication(server: InstanceKey, channel: str = "") -> Request:
+    return _of_channel("ResetReplica", "reset", server, channel)
+
+
+def reattach(server: InstanceKey, channel: str = "") -> Request:
+    return _of_channel("Reattach", "reattach", server, channel)
+
+
+def skip_transaction(server: InstanceKey, channel: str = "") -> Request:
+    return _of_channel("SkipTransaction", "skip", server, channel).that(gives_up="that transaction on this replica")
+
+
+def _of_channel(method: str, verb: str, server: InstanceKey, channel: str) -> Request:
+    fields = {"instance": server, "channel": channel}
+    return Request.of(_TOPOLOGY + method, fields, "replication", verb, server, *_channel_option(channel))
+
+
+def _channel_option(channel: str) -> tuple[str, ...]:
+    return ("--channel", channel) if channel else ()
+
+
+def stop_waiting_for_replicas(server: InstanceKey) -> Request:
+    fields = {"instance": server, "source_side": False}
+    return Request.of(_TOPOLOGY + "SetSemiSync", fields, "semi-sync", server, "--source", "off")
+
+
+def enable_gtid(cluster: str) -> Request:
+    return Request.of(_TOPOLOGY + "EnableClusterGtid", {"cluster": cluster}, "gtid", "enable", cluster)
+
+
+# The record.
+
+
+def adopt(server: InstanceKey) -> Request:
+    fields = {"instance": server, "accept_loss": True}
+    request = Request.of(_CLUSTER + "AdoptPrimary", fields, "adopt", server, "--accept-loss")
+    return request.that("keeps it", gives_up="what it lacks")
+
+
+def split(server: InstanceKey) -> Request:
+    fields = {"instance": server, "alias": "NEW"}
+    request = Request.of(_CLUSTER + "SplitCluster", fields, "split", server, "--name", "NEW")
+    return request.that("keeps it as a cluster of its own")
+
+
+def forget(server: InstanceKey) -> Request:
+    return Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "forget", server)
+
+
+def resume(cluster: str) -> Request:
+    return Request.of(_CLUSTER + "ResumeCluster", {"cluster": cluster}, "resume", cluster).that("ends the pause")
+
+
+def accept_upstream(cluster: str, channel: str) -> Request:
+    fields = {"cluster": cluster, "channel": channel}
+    return Request.of(_CLUSTER + "AcceptUpstream", fields, "upstream", "accept", cluster, *_channel_option(channel))
+
+
+def remove_upstream(cluster: str, channel: str) -> Request:
+    fields, option = {"cluster": cluster, "channel": channel}, _channel_option(channel)
+    request = Request.of(_CLUSTER + "RemoveUpstream", fields, "upstream", "remove", cluster, *option)
+    return request.that(gives_up="the import")
+
+
+def undrain(server: InstanceKey) -> Request:
+    return Request.of("primacy.recovery.v1.PlannedWorkService/Undrain", {"instance": server}, "undrain", server)
+
+
+def forget_router(name: str) -> Request:
+    return Request.of("primacy.recovery.v1.HealthService/ForgetRouter", {"name": name}, "routing", "forget", name)
+
+
+# The registry. `name` is how the command line names a scope: see `scope_argument`.
+
+
+def set_policy(scope: Scope, name: str, **values: object) -> Request:
+    """Return the request that sets fields of a policy, and ends its expiry."""
+    target = {"instance": scope.instance} if scope.instance else {"cluster_id": scope.cluster_id}
+    policy = {**(target if scope.instance or scope.cluster_id else {"fleet": True}), **policy_json(**values)}
+    fields = {"policy": policy, "update_mask": ",".join(map(_camel_case, (*values, "expire_after")))}
+    options = (word for field, value in values.items() for word in _policy_option(field, value))
+    return Request.of(_REGISTRY + "SetPolicy", fields, "policy", "set", name, *options, *_WHY)
+
+
+def _policy_option(field: str, value: object) -> tuple[str, ...]:
+    if isinstance(value, bool):
+        return (f"--{'' if value else 'no-'}{option_name(field)}",)
+    assert isinstance(value, enum.Enum | int)
+    return f"--{option_name(field)}", value_text(value)
+
+
+def _camel_case(field: str) -> str:
+    first, *others = field.split("_")
+    return first + "".join(map(str.title, others))
+
+
+def end_downtime(scope: Scope, name: str) -> Request:
+    fields = {"instance": scope.instance} if scope.instance else {"cluster": scope.cluster_id}
+    return Request.of(_REGISTRY + "EndDowntime", fields, "downtime", "end", name).that("ends the downtime")
+
+
+def enable_recoveries() -> Request:
+    fields = {"name": "recoveries", "value": "on", "update_mask": "name,value"}
+    request = Request.of(_REGISTRY + "SetSetting", fields, "setting", "set", "recoveries", "on", *_WHY)
+    return request.that("enables them")
+
+
+def delete_server_key(server: InstanceKey) -> Request:
+    return Request.of(_REGISTRY + "DeleteServerKey", {"instance": server}, "server-key", "delete", server)
+
+
+def durability_command(scope: str, level: str) -> str:
+    """Return the command that sets the durability of a cluster, between backticks, for the text of a refusal."""
+    return f"`primacy policy set {scope} --durability {level} --reason WHY`"

@@ -1,0 +1,1 @@
+"""Advice as a value, its sentences, and its proto messages."""

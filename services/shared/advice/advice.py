@@ -1,0 +1,181 @@
+"""What to do about a problem. Fields are as in `advice.proto`; every sentence of advice is made here. Pure."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Final
+
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A call of the public API, and the command that makes it."""
+
+    method: str
+    body: str
+    command: str
+    effect: str = ""
+    gives_up: str = ""
+
+    @classmethod
+    def of(cls, method: str, fields: Mapping[str, object], *words: object) -> Request:
+        """Return the call of a method with these fields, without empty texts, and the command of these words."""
+        return cls(method, json.dumps(_as_json(fields)), shlex.join(map(str, words)))
+
+    def that(self, effect: str = "", *, gives_up: str = "") -> Request:
+        """Return the same call with what it does, and gives up, where it is advised."""
+        return replace(self, effect=effect, gives_up=gives_up)
+
+    @property
+    def text(self) -> str:
+        results = filter(None, (self.effect, self.gives_up and f"gives up {self.gives_up}"))
+        return f"`primacy {self.command}` {', and '.join(results)}".rstrip()
+
+
+def _as_json(value: object) -> object:
+    if isinstance(value, Mapping):
+        return {name: _as_json(field) for name, field in value.items() if field != ""}
+    return str(value) if isinstance(value, InstanceKey) else value
+
+
+@dataclass(frozen=True, slots=True)
+class StartServer:
+    """Start mysqld."""
+
+    instance: InstanceKey
+    with_data: bool = False
+
+    @property
+    def text(self) -> str:
+        return f"start mysqld at {self.instance}" + (" with its data" if self.with_data else "")
+
+
+@dataclass(frozen=True, slots=True)
+class Upgrade:
+    """Restart a server with the version of the primary."""
+
+    instance: InstanceKey
+    version: str
+
+    @property
+    def text(self) -> str:
+        return f"upgrade {self.instance} to version {self.version}, that of the primary"
+
+
+@dataclass(frozen=True, slots=True)
+class FreeDisk:
+    """Free space on the disks of a server, or repair them."""
+
+    instance: InstanceKey
+
+    @property
+    def text(self) -> str:
+        return f"free space on {self.instance}, or repair its storage"
+
+
+@dataclass(frozen=True, slots=True)
+class RunSql:
+    """Execute statements on a server."""
+
+    instance: InstanceKey
+    statements: tuple[str, ...]
+    purpose: str = ""
+
+    @property
+    def text(self) -> str:
+        return f"run `{'; '.join(self.statements)}` on {self.instance}" + (self.purpose and f" to {self.purpose}")
+
+
+@dataclass(frozen=True, slots=True)
+class StopClients:
+    """Stop the clients that write to a server despite `read_only`."""
+
+    instance: InstanceKey
+
+    @property
+    def text(self) -> str:
+        return f"stop the privileged clients that write to {self.instance}"
+
+
+@dataclass(frozen=True, slots=True)
+class ByHand:
+    """Work that needs the judgement of a person."""
+
+    text: str
+    instance: InstanceKey | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class WaitUntil:
+    """Nothing is to be done until an event: primacy acts, or the cause ends by itself."""
+
+    event: str
+    end_time: datetime | None = None
+
+    @property
+    def text(self) -> str:
+        return f"wait until {self.event}"
+
+
+AdviceStep = Request | StartServer | Upgrade | FreeDisk | RunSql | StopClients | ByHand | WaitUntil
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """One way to end a problem: steps in order, and what a person must know to be true before the first."""
+
+    steps: tuple[AdviceStep, ...]
+    condition: str = ""
+
+    @property
+    def text(self) -> str:
+        return (self.condition and f"if {self.condition}: ") + "; then ".join(step.text for step in self.steps)
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    """The recommended option, then its alternatives. `first | second` has the options of both; it is false if empty."""
+
+    options: tuple[Option, ...] = ()
+
+    @classmethod
+    def of(cls, *steps: AdviceStep, when: str = "") -> Advice:
+        """Return one option, with a condition."""
+        return cls((Option(steps, when),))
+
+    def __bool__(self) -> bool:
+        return bool(self.options)
+
+    def __or__(self, other: Advice) -> Advice:
+        return Advice(tuple(dict.fromkeys((*self.options, *other.options))))
+
+    def after(self, *steps: AdviceStep) -> Advice:
+        """Return the advice with steps before those of each option, which then does not repeat them."""
+        options = (replace(option, steps=tuple(dict.fromkeys((*steps, *option.steps)))) for option in self.options)
+        return Advice(tuple(options))
+
+    def then(self, *steps: AdviceStep) -> Advice:
+        """Return the advice with steps after those of each option."""
+        return Advice(tuple(replace(option, steps=(*option.steps, *steps)) for option in self.options))
+
+    def when(self, condition: str) -> Advice:
+        """Return the advice with a condition on each option."""
+        return Advice(tuple(replace(option, condition=condition) for option in self.options))
+
+    @property
+    def text(self) -> str:
+        first, *alternatives = self.options or (Option(()),)
+        return first.text + "".join(f"; {'' if other.condition else 'or '}{other.text}" for other in alternatives)
+
+
+NO_ADVICE: Final = Advice()
+
+
+def by_hand(*texts: str) -> Advice:
+    """Return advice whose options are each one piece of work for a person."""
+    return Advice(tuple(Option((ByHand(text),)) for text in texts))

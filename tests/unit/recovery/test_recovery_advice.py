@@ -1,0 +1,245 @@
+"""The advice for the problems of analysis: no request comes first that would be refused."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from primacy.analysis.v1.analysis_pb2 import FindingKind
+
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.advice import AUTHORS, Problem
+from services.recovery.core.model import advised
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    ByHand,
+    Request,
+    RunSql,
+    StartServer,
+    StopClients,
+    Upgrade,
+    WaitUntil,
+    by_hand,
+)
+from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.registry.policy import Durability, Mode, Policy
+from services.shared.topology.channel import ThreadState, Upstream, UpstreamState
+from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.reading import FailureKind
+from services.shared.topology.role import Role
+from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.node import Node
+from tests.support.recovery.topologies import (
+    ACKER,
+    CLUSTER,
+    NOW,
+    READ,
+    SEMI_SYNC,
+    UNREADABLE,
+    gtids,
+    key,
+    mariadb_primary,
+    mariadb_replica,
+    primary,
+    record_of,
+    replica,
+    uuid,
+)
+
+UP = primary(reading=READ)
+A, B = replica("a", io_state=ThreadState.ON), replica("b", io_state=ThreadState.ON)
+DETACHED = replica("a", channels=())
+AHEAD = f"{gtids(100)},{A.server_uuid}:1-5"
+START = Advice.of(StartServer(A.key, with_data=True))
+IMPORT = replace(A.channels[0].from_source(key("legacy")), name="import")
+
+
+def advice(
+    code: str,
+    *servers: Instance,
+    role: Role = Role.REPLICA,
+    about: str = "a",
+    manual: Advice = NO_ADVICE,
+    channel: str = "",
+    mode: Mode = Mode.ACT,
+    has_account: bool = True,
+    upstreams: tuple[Upstream, ...] = (),
+    **policy: Any,
+) -> Advice:
+    """Return the advice in a cluster whose first server is the primary, and whose second one has a role."""
+    first, second, *others = servers
+    node = Node(FakeFleet(*servers), mode, planning=Policy(**policy))
+    node.publish(replace(record_of(first, *others, **{role.value: second}), upstreams=upstreams))
+    decisions = RecoveryApp(replace(node.app.node, has_replication_account=has_account)).decisions
+    return decisions.advice_for(CLUSTER, [Problem(code, key(about), channel, manual)], ())[0]
+
+
+def steps(given: Advice) -> list[object]:
+    """Return the recommended steps: a request as the words of its command, any other as its class."""
+    return [
+        step.command.replace(":3306", "").replace(CLUSTER, "ID") if isinstance(step, Request) else type(step)
+        for step in given.options[0].steps
+    ]
+
+
+def test_authors_are_named_after_findings() -> None:
+    codes = {name.removeprefix("FINDING_KIND_").lower().replace("_", "-") for name in FindingKind.keys()}  # noqa: SIM118
+    assert AUTHORS.keys() - codes == {"no-evidence"}
+
+
+def test_advice_survives_its_message() -> None:
+    value = (
+        Advice.of(Upgrade(A.key, "8.4"), RunSql(A.key, ("DO 1",)), advised.adopt(A.key), WaitUntil("it ends", NOW))
+        | Advice.of(StopClients(A.key), ByHand("check it", A.key), when="it helps")
+        | START
+    )
+    assert advice_from_proto(advice_to_proto(value)) == value
+    assert value.text == (
+        "upgrade a:3306 to version 8.4, that of the primary; then run `DO 1` on a:3306; then `primacy adopt a:3306"
+        " --accept-loss` keeps it, and gives up what it lacks; then wait until it ends; if it helps: stop the"
+        " privileged clients that write to a:3306; then check it; or start mysqld at a:3306 with its data"
+    )
+
+
+def test_step_of_a_later_version_makes_its_option_work_by_hand() -> None:
+    message = advice_to_proto(START)
+    message.options[0].steps.add()
+    assert advice_from_proto(message) == by_hand(START.text)
+
+
+RETURNS = {
+    "same data": (UP, DETACHED, ["rejoin a"]),
+    "more data": (UP, replace(DETACHED, executed_gtid_set=AHEAD), ["rebuild a"]),
+    "purged": (replace(UP, purged_gtid_set=gtids(90)), replica("a", 80, channels=()), ["rebuild a"]),
+    "own data lost": (replace(UP, executed_gtid_set=AHEAD), DETACHED, ["rebuild a"]),
+    "too old": (UP, replace(DETACHED, version="8.0.40"), [Upgrade, "rejoin a"]),
+    "too old, with more": (UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "rebuild a"]),
+    "no GTIDs": (UP, replace(DETACHED, gtid_mode="OFF"), [ByHand]),
+    "primary is read-only": (replace(UP, read_only=True), DETACHED, [ByHand, "rejoin a"]),
+    "clients write": (
+        UP, replace(DETACHED, executed_gtid_set=AHEAD, read_only_write_time=NOW), [StopClients, "rebuild a"],
+    ),
+    "no hook": (
+        mariadb_primary(reading=READ), mariadb_replica("a", 101, channels=()), [ByHand, "rebuild a"],
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("top", "server", "expected"), RETURNS.values(), ids=RETURNS)
+def test_return_begins_with_what_removes_its_obstacle(top: Instance, server: Instance, expected: list[object]) -> None:
+    assert steps(advice("can-rejoin", top, server, role=Role.FENCED)) == expected
+
+
+def test_request_follows_the_change_of_a_mode_that_refuses_it() -> None:
+    assert steps(advice("can-rejoin", UP, DETACHED, role=Role.FENCED, mode=Mode.ADVISE)) == [ByHand, "rejoin a"]
+
+
+def test_rebuild_of_the_only_replica_that_acknowledges_lowers_the_durability_and_restores_it() -> None:
+    servers = replace(UP, semi_sync=SEMI_SYNC), replace(A, semi_sync=ACKER, executed_gtid_set=AHEAD)
+
+    assert steps(advice("errant-transactions", *servers, durability=Durability.STRICT)) == [
+        "errant export a",
+        "policy set ID --durability async --reason WHY",
+        "rebuild a",
+        "policy set ID --durability strict --reason WHY",
+    ]
+
+
+def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> None:
+    former = replace(DETACHED, executed_gtid_set=f"{gtids(100)},{uuid(77)}:1-9")
+    given = advice("can-rejoin", UP, former, role=Role.DIVERGED, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
+    assert given.text.startswith("wait until p:3306 has imported as much; then `primacy rejoin a:3306`; if the import")
+
+
+REFUSED: dict[str, Any] = {"io_state": ThreadState.OFF, "io_errno": 13114}
+CHANNELS = {
+    "stopped": ("replica-not-receiving", UP, replica("a", io_state=ThreadState.OFF), ["replication start a"]),
+    "refused, and can be served": (
+        "replica-broken", replace(UP, purged_gtid_set=gtids(80)), replica("a", 80, **REFUSED),
+        [ByHand, "replication start a"],
+    ),
+    "purged": ("replica-broken", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["rebuild a"]),
+    "purged while it was stopped": (
+        "replica-not-receiving", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, io_state=ThreadState.OFF),
+        ["rebuild a"],
+    ),
+    "relay log is ahead": (
+        "replica-broken", UP, replica("a", 105, executed=90, sql_delay=timedelta(hours=1), **REFUSED),
+        [RunSql, "rejoin a"],
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("code", "top", "server", "expected"), CHANNELS.values(), ids=CHANNELS)
+def test_start_is_advised_only_if_the_source_can_serve(
+    code: str, top: Instance, server: Instance, expected: list[object]
+) -> None:
+    assert steps(advice(code, top, server)) == expected
+
+
+def test_replica_that_its_intermediate_source_would_refuse_is_sent_to_the_primary() -> None:
+    source = replace(B, purged_gtid_set=gtids(81))
+    assert steps(advice("replica-broken", UP, replica("a", 80, source=B.key, **REFUSED), source)) == ["rejoin a"]
+
+
+def test_replica_that_still_follows_a_replaced_primary_rejoins() -> None:
+    gone, left = replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)
+    assert steps(advice("replica-not-receiving", UP, gone, left, role=Role.DEPOSED, about="b")) == ["rejoin b"]
+
+
+def test_failed_transaction_may_be_skipped() -> None:
+    failed = replica("a", io_state=ThreadState.ON, sql_state=ThreadState.OFF, sql_errno=1062)
+    assert "; or `primacy replication skip a:3306` gives up" in advice("replica-broken", UP, failed).text
+
+
+def test_refused_login_is_repaired_before_the_restart() -> None:
+    given = advice("replica-not-receiving", UP, replica("a", io_errno=1045), manual=by_hand("store the password"))
+    assert given.text == "store the password; then `primacy replication restart a:3306`"
+
+
+def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> None:
+    closed = replace(UP, read_only=True, super_read_only=True)
+    rewound = replace(closed, executed_gtid_set=gtids(90), rewind=Rewind(NOW, f"{uuid(1)}:91-100"))
+
+    assert steps(advice("no-writable-primary", closed, A, about="p")) == ["read-only p off"]
+    for code in ("no-writable-primary", "primary-rewound"):
+        assert steps(advice(code, rewound, A, about="p")) == ["failover p"]
+
+
+def test_rewound_server_that_is_not_the_primary_is_saved_and_rebuilt() -> None:
+    rewound = replace(DETACHED, rewind=Rewind(NOW, f"{uuid(1)}:5-9"))
+    assert steps(advice("primary-rewound", UP, rewound, role=Role.FENCED)) == [ByHand, "rebuild a"]
+
+
+def test_commits_that_wait_name_the_replica_that_is_down() -> None:
+    given = advice("no-writable-primary", UP, replace(A, reading=UNREADABLE), about="p")
+    assert given.text.startswith("start mysqld at a:3306; or `primacy policy set")
+
+
+SILENT = replace(UNREADABLE, failure_kind=FailureKind.UNREACHABLE)
+DOWN = replace(DETACHED, reading=SILENT, read_only=False)
+MARIADB = mariadb_primary(reading=READ), mariadb_replica("a", channels=(), reading=SILENT)
+PROMISES: dict[str, tuple[tuple[Instance, ...], dict[str, Any], list[object]]] = {
+    "kept": ((UP, DOWN), {}, [StartServer]),
+    "too old": ((UP, replace(DOWN, version="8.0.40")), {}, [Upgrade, StartServer, "rejoin a"]),
+    "not by policy": ((UP, DOWN), {"rejoin_automatically": False}, [StartServer, "rejoin a"]),
+    "not in this mode": ((UP, DOWN), {"mode": Mode.ADVISE}, [StartServer, "rejoin a"]),
+    "MariaDB": (MARIADB, {}, [StartServer]),
+    "MariaDB without an account": (MARIADB, {"has_account": False}, [StartServer, ByHand, "rejoin a"]),
+}
+
+
+@pytest.mark.parametrize(("servers", "given", "expected"), PROMISES.values(), ids=PROMISES)
+def test_rejoin_is_promised_only_if_it_would_happen(
+    servers: tuple[Instance, ...], given: dict[str, Any], expected: list[object]
+) -> None:
+    assert steps(advice("server-down", *servers, role=Role.DEPOSED, **given)) == expected
+
+
+def test_upstream_is_accepted_by_its_name() -> None:
+    importer, found = replace(UP, upstreams=(IMPORT,)), (Upstream(IMPORT, UpstreamState.FOUND),)
+    given = advice("upstream-not-accepted", importer, A, about="p", channel="import", upstreams=found)
+    assert steps(given) == ["upstream accept shop --channel import"]
