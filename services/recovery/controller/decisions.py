@@ -20,6 +20,7 @@ from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.refusals import refused
@@ -104,6 +105,7 @@ class Decisions:
             gate_context=self._gate_context,
             situation=partial(self._node.situation, automatic=True),
             plan=self._plan,
+            has_rebuild_hook=bool(self._node.side_effects.hooks.at(HookPoint.REBUILD)),
         )
 
     def advice_for(self, cluster_id: str, problems: Sequence[Problem], waits: Sequence[Wait]) -> list[Advice]:

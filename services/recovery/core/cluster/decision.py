@@ -183,6 +183,7 @@ class DecisionInput:
         policy_of: Returns the policy of a server.
         situation: Returns the input of a plan for a server.
         plan: Returns the dry run of a procedure.
+        has_rebuild_hook: The settings of this node have one.
     """
 
     cluster: Cluster
@@ -197,6 +198,7 @@ class DecisionInput:
     gate_context: Callable[[Finding], GateContext]
     situation: Callable[[InstanceKey], Situation]
     plan: Callable[[Action], Plan]
+    has_rebuild_hook: bool = False
 
     @property
     def primary(self) -> Member:

@@ -23,7 +23,7 @@ from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.procedures.rebuild import commits_prevent_copy
+from services.recovery.core.procedures.rebuild import commits_prevent_copy, needs_hook
 from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
@@ -192,10 +192,19 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         restore = [policy_change(known, durability=durability)] if durability not in (None, Durability.ASYNC) else []
         further_replica = advice.after(ByHand("start or add a replica that acknowledges"))
         advice = advice.after(without_durability(known)).then(*restore) | further_replica
-    steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits)
+    is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _only_hook_copies(known, server, primary)
+    if is_by_hook:
+        advice = advice.after(policy_change(known, rebuild_by_hook=True).that("copies across versions"))
+    steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand("back it up")] if needs_backup else []
     return allowed(known, key, advice.after(*clients, *backup, *steps))
+
+
+def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:
+    """Return whether the `rebuild` hook is the way for a server that no upgrade of its own gives a donor."""
+    situation = known.situation(server.key)
+    return known.has_rebuild_hook and not upgrade(known, server) and needs_hook(server, primary, situation)
 
 
 def _is_written_after_copy(server: Instance, known: DecisionInput) -> bool:

@@ -263,6 +263,12 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
 
 
+def needs_hook(server: Instance, primary: Instance, situation: Situation) -> bool:
+    """Return whether a server would be cloned, and no donor has a version for that."""
+    donors = _donors(server, primary, situation)
+    return is_cloned(dialect_of(server), situation.policy) and not any(_can_clone(server, donor) for donor in donors)
+
+
 def _can_clone(server: Instance, donor: Instance) -> bool:
     older, newer = sorted((dialect_of(server).version, dialect_of(donor).version))
     return older == newer or (older[:2] == newer[:2] and older >= _CLONES_WITHIN_SERIES)
