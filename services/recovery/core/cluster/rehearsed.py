@@ -208,12 +208,13 @@ def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance)
 
 
 def _is_written_after_copy(server: Instance, known: DecisionInput) -> bool:
-    """Return whether clients are known to write despite `read_only`. A copy restarts MariaDB, which ends its fence."""
+    """Return whether clients are likely to write despite `read_only`. A copy restarts MariaDB, which ends its fence."""
     if server.read_only and server.takes_writes:
         return True
     record = known.cluster.record_at(server.key)
-    has_failed = record is not None and (record.role is Role.COPYING or record.failed_kind is RecoveryKind.REBUILD)
-    return has_failed and server.flavor is Flavor.MARIADB
+    if record is None or server.flavor is not Flavor.MARIADB:
+        return False
+    return record.role in (Role.COPYING, Role.CLAIMED, Role.RIVAL) or record.failed_kind is RecoveryKind.REBUILD
 
 
 def _by_hand_only(server: Instance) -> Advice:
