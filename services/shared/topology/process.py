@@ -35,10 +35,10 @@ def match_process(reading: Instance, process: int) -> ProcessMatch:
 
 
 def match_readings(first: Instance, second: Instance) -> ProcessMatch:
-    """Compare the processes of two readings by their starts. Processes of different hosts can start in one second."""
+    """Compare the processes of two probes by their starts. Processes of different hosts can start in one second."""
     if (exact := match_process(second, first.process)) is not ProcessMatch.UNKNOWN:
         return exact
-    first_start, second_start = start_time(first), start_time(second)
+    first_start, second_start = _start_by_probe(first), _start_by_probe(second)
     if first_start is None or second_start is None:
         return ProcessMatch.UNKNOWN
     return ProcessMatch.SAME if abs(first_start - second_start) <= _START_SLACK else ProcessMatch.OTHER
@@ -66,9 +66,15 @@ def started_after(reading: Instance, time: datetime) -> bool:
 
 
 def started_after_reading(later: Instance, earlier: Instance) -> bool:
-    """Return whether the process of one reading is known to have started after another reading was taken."""
-    read_time = _read_time(earlier)
-    return read_time is not None and started_after(later, read_time)
+    """Return whether the process of one probe is known to have started after another probe has read its server."""
+    start, read_time = _start_by_probe(later), earlier.gtid_read_time
+    return start is not None and read_time is not None and start > read_time
+
+
+def _start_by_probe(probed: Instance) -> datetime | None:
+    """The rest of a slow probe must not move the start, or one server at two endpoints would look like two."""
+    read_time, uptime = probed.gtid_read_time, probed.uptime
+    return None if read_time is None or uptime is None else read_time - uptime
 
 
 def start_time(reading: Instance) -> datetime | None:

@@ -199,8 +199,12 @@ async def target_dies_after_the_block(node_state: LabWorld, fleet: Fleet) -> Non
 
 async def straggler_is_sent_away(node_state: LabWorld, fleet: Fleet) -> None:
     straggler = await asyncio.to_thread(fleet["p"].connect, account=fleet.credentials.root)
-    with straggler.cursor() as cursor:
-        cursor.execute("LOCK TABLES app.writes WRITE")
+
+    async def lock() -> None:  # A lock that is older than the timeout of the drain would not be waited for.
+        with straggler.cursor() as cursor:
+            cursor.execute("LOCK TABLES app.writes WRITE")
+
+    node_state.before[StepKind.BLOCK] = lock
     finished = await node_state.switch_over(RecoveryOptions(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.SUCCEEDED, finished
     assert finished.outage is not None

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "f10bd210c7cfbf8e8b0201f5073e0534"
+DIGEST = "e4ec00dfc45fb3b8dc540bd2b20fda4e"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

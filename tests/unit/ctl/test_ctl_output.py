@@ -14,7 +14,7 @@ from services.ctl.output import json_line
 GOLDEN_PRIMARY = (
     '{"cluster_id": "c", "alias": "", "endpoint": "p:3306", "server_uuid": "", '
     '"epoch": "7", "recovery_id": "", "former": [], "log_index": "0", "published_alias": "", "host": "", "port": 0, '
-    '"subclusters": []}'
+    '"subclusters": [], "writes_closed": false}'
 )
 
 
