@@ -119,7 +119,11 @@ class Decisions:
 
     def rejoining(self, cluster_id: str) -> list[InstanceKey]:
         """Return the servers of a cluster that are down, and that primacy would rejoin once they run."""
-        return rejoining(self._known_about(cluster_id))
+        try:
+            return rejoining(self._known_about(cluster_id))
+        except Exception:  # What one server reports must not end the verdict on other clusters.
+            log.exception("recovery.not_advised", extra={"cluster": cluster_id})
+            return []
 
     def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
         state, known = self._state, self._known_about(cluster_id, is_drifting=is_drifting)

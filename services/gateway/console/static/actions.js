@@ -243,9 +243,10 @@ export const rejoin = (name) =>
     run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: name, owner: operator() }),
   });
 
-export const rebuild = (name, fields = {}) =>
+export const rebuild = (name, fields = {}, givesUp = '') =>
   begin({
     title: `Replace all data of ${name} with a copy`,
+    text: givesUp ? `This gives up ${givesUp}. Back the server up first.` : undefined,
     verb: 'Rebuild',
     isRisky: true,
     cluster: clusterOf(name),

@@ -24,7 +24,7 @@ const BUTTONS = {
   StartSwitchover: ({ cluster }) => ['Switch over', () => actions.switchover(cluster, aliasOf(cluster))],
   StartRecovery: onServer('Recover', actions.recover),
   StartRejoin: onServer('Rejoin', actions.rejoin),
-  StartRebuild: (request) => [`Rebuild ${request.instance}`, () => actions.rebuild(request.instance, request)],
+  StartRebuild: (request, _, givesUp) => [`Rebuild ${request.instance}`, () => actions.rebuild(request.instance, request, givesUp)],
   StartReplication: change('StartReplication', 'Start replication of'),
   RestartReplication: change('RestartReplication', 'Restart replication of'),
   Reattach: change('Reattach', 'Reattach'),
@@ -40,9 +40,9 @@ const BUTTONS = {
   SetSetting: ({ value }) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)],
 };
 
-function button({ method, body, command }) {
+function button({ method, body, command, givesUp }) {
   const title = `primacy ${command}`;
-  const [label, action] = BUTTONS[method.split('/')[1]]?.(JSON.parse(body), title) ?? [];
+  const [label, action] = BUTTONS[method.split('/')[1]]?.(JSON.parse(body), title, givesUp) ?? [];
   return label && h('button', { type: 'button', class: 'advised', title, onclick: action }, shorten(label));
 }
 

@@ -57,7 +57,11 @@ def classify(
 def new_rewind(record: MemberRecord | None, server: Instance) -> Rewind | None:
     """Return how a server was set back, unless the record has confirmed it since."""
     rewind = server.rewind
-    return None if rewind is not None and record is not None and 0 < rewind.process <= record.process else rewind
+    if rewind is None or record is None:
+        return rewind
+    if rewind.process == server.process:  # A clock that was set back makes a new process look older.
+        return None if match_process(server, record.process) is ProcessMatch.SAME else rewind
+    return None if 0 < rewind.process <= record.process else rewind
 
 
 def is_forked(record: MemberRecord | None, server: Instance | None) -> bool:

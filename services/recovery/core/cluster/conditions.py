@@ -80,12 +80,15 @@ def may_have_lost_ones(member: Member, known: DecisionInput) -> bool:
 
 
 def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
-    """The primary has lost transactions in its restart, and neither a rival nor a replica stops its reopening."""
+    """The primary has lost transactions in its restart, and no rival, replica or policy stops its reopening."""
     primary = known.primary
     if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
         return False
     is_set_back = new_rewind(primary.record, primary.reading) is not None
-    return is_set_back and is_uncontested(primary, known) and not is_behind(primary, known)
+    policy = known.cluster.policy
+    may_reopen = policy.mode is Mode.ACT and policy.reopen_restarted_primary and not known.cluster.is_paused(known.now)
+    stays = is_set_back and (may_reopen or is_ready(primary, known))
+    return stays and is_uncontested(primary, known) and not is_behind(primary, known)
 
 
 # Promotions by others.

@@ -38,7 +38,9 @@ def confirm(member: Member) -> MemberRecord:
     reading = member.reading
     assert reading is not None
     if member.role is Role.PRIMARY:
-        return replace(member.record, process=reading.process, position=reading.executed_gtid_set, owes_writes=False)
+        # A server that reports no process is confirmed in every decision, which must not write the log each time.
+        position = reading.executed_gtid_set if reading.process else ""
+        return replace(member.record, process=reading.process, position=position, owes_writes=False)
     process = reading.process if reading.read_only else 0
     return member.record if process == member.record.process else replace(member.record, process=process)
 

@@ -8,7 +8,7 @@ from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
-from services.recovery.core.servers.positions import common, executed, parsed, received, without
+from services.recovery.core.servers.positions import common, executed, parsed, received, received_position, without
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance
@@ -95,7 +95,7 @@ def lost_in_restart(known: DecisionInput) -> str:
         assert holder.reading is not None
         has = received(holder.reading, primary.key)
         # A writable primary is ahead of its own reading, and uses the GTIDs that it has lost again.
-        is_cut_off = not is_receiving(holder.reading, primary.key)
+        is_cut_off = not _is_fed(holder.reading, reading)
         is_comparable = primary.is_read_only or (is_cut_off and _is_read_before(holder.reading, reading))
         evidence = (
             behind.get(holder.key) if is_comparable else None,
@@ -110,7 +110,7 @@ def lost_in_restart(known: DecisionInput) -> str:
 def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
     """Return whether a member that is cut off from the primary has none of the GTIDs that the primary has lost."""
     primary, reading = known.primary.reading, member.reading
-    if primary is None or primary.rewind is None or reading is None or is_receiving(reading):
+    if primary is None or primary.rewind is None or reading is None or _is_fed(reading, primary):
         return False
     lost, has = parsed(primary.flavor, primary.rewind.gtid_set), received(reading, primary.key)
     return bool(lost) and has is not None and type(has) is type(lost) and not _common(lost, has)
@@ -139,7 +139,18 @@ def is_compared_with_all(known: DecisionInput) -> bool:
         return False
     behind = abandoned(known.situation(reading.key), reading)
     ahead = (member.reading for member in cluster.responding if member.reading and member.key in behind)
-    return all(is_receiving(server, reading.key) for server in ahead)
+    return all(_is_fed(server, reading) for server in ahead)
+
+
+def _is_fed(replica: Instance, primary: Instance) -> bool:
+    """Return whether a replica receives from a primary that may have been set back.
+
+    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each process
+    writes a new file, so the position of such a thread is in another one.
+    """
+    written, read = primary.binlog_position, received_position(replica, primary.key)
+    is_stale = primary.rewind is not None and written is not None and read is not None and read.file != written.file
+    return is_receiving(replica, primary.key) and not is_stale
 
 
 def _is_read_before(first: Instance, second: Instance) -> bool:

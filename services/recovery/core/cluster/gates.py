@@ -53,7 +53,8 @@ class Gate:
         closed = self.check(finding, context)
         if closed is None or not self.is_bypassed or (request := _request_for(finding)) is None:
             return closed
-        return replace(closed, advice=closed.advice | Advice.of(request.that("starts it now")))
+        gives_up = "its data, which a copy replaces" if finding.procedure is RecoveryKind.REBUILD else ""
+        return replace(closed, advice=closed.advice | Advice.of(request.that("starts it now", gives_up=gives_up)))
 
 
 def _request_for(finding: Finding) -> Request | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from typing import Final
 
 from services.recovery.core.cluster import declarations
 from services.recovery.core.cluster.decision import DecisionInput, Row
@@ -19,7 +20,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.finding import BlockerKind, Finding
-from services.recovery.core.model.plan import Plan, PlanRefusal
+from services.recovery.core.model.plan import LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
@@ -47,6 +48,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
+
+_CHANNEL: Final = "its channel, with its account"
 
 
 def obstacle(reason: str) -> ByHand:
@@ -109,7 +112,7 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
             return promotion
         alone = known.cluster.with_readings([replace(server, channels=(), co_primary=False)])
         if server.co_primary and not why_refused(replace(known, cluster=alone), opening):
-            separation = Advice.of(advised.reset_replication(primary).that("ends the pair"), request)
+            separation = Advice.of(advised.reset_replication(primary).that("ends the pair", gives_up=_CHANNEL), request)
             return by_hand(f"switch read_only off on {primary} by SQL") | allowed(known, primary, separation)
     return change(known, opening, request)
 
@@ -119,9 +122,11 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
 
 def failover(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return a forced failover; nothing if it would be refused."""
-    if known.rehearse(RecoveryKind.FORCED_FAILOVER, primary).successor is None:
+    plan = known.rehearse(RecoveryKind.FORCED_FAILOVER, primary)
+    if plan.successor is None:
         return NO_ADVICE
-    return allowed(known, primary, Advice.of(advised.failover(primary).that("promotes a replica")))
+    loss = "" if plan.loss.state is LossState.PROVEN_NONE else "what no replica has"
+    return allowed(known, primary, Advice.of(advised.failover(primary).that("promotes a replica", gives_up=loss)))
 
 
 def adoption(known: DecisionInput, member: Member) -> Advice:
@@ -133,7 +138,7 @@ def adoption(known: DecisionInput, member: Member) -> Advice:
     if not _may_adopt(known, server):
         if not _may_adopt(known, replace(server, channels=())):
             return NO_ADVICE
-        steps.insert(0, advised.reset_replication(member.key))
+        steps.insert(0, advised.reset_replication(member.key).that(gives_up=_CHANNEL))
     is_reopened = member.role is Role.PRIMARY and member.has_restarted
     if member.is_read_only and not (is_reopened or known.cluster.is_closed):
         steps.append(advised.read_only(member.key, on=False).that("opens it"))
@@ -241,7 +246,7 @@ def _preparations(
 
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
     if server.key in primary.sources:
-        yield advised.reset_replication(primary.key).that("ends the pair")
+        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=_CHANNEL)
     if known.cluster.is_forked(primary) and primary.rewind is not None:
         yield advised.acknowledge_rewind(primary.key)
     for source in server.sources:

@@ -29,7 +29,8 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
         if primary.reading is not None or len(silent) < len(contenders):
             without_it = rehearsed.forgetting(silent[0].key)
         else:
-            without_it = Advice.of(advised.failover(primary.key).that("promotes another replica"))
+            failover = advised.failover(primary.key).that("promotes another replica", gives_up="what no replica has")
+            without_it = Advice.of(failover, when="it is permanently gone")
         start = Advice.of(StartServer(silent[0].key, with_data=True))
         return f"{silent[0].key} may have been promoted, and does not respond", start | without_it
 
@@ -52,13 +53,13 @@ def _rivalry(rival: Member, primary: Member) -> str:
 
 
 def _best_first(members: Sequence[Member], known: DecisionInput) -> list[Member]:
-    """Return members by the number of replicas that follow a writer, and then by how little they lack."""
+    """Return members with the writers first, by the number of their replicas; then by how little they lack."""
 
     def followers(member: Member) -> int:
         replicas = known.cluster.snapshot.direct_replicas(member.key) if member.takes_writes else ()
         return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas)
 
-    return sorted(_most_complete(members), key=followers, reverse=True)
+    return sorted(_most_complete(members), key=lambda member: (followers(member), member.takes_writes), reverse=True)
 
 
 def _amount(comparison: Comparison) -> str:
