@@ -145,8 +145,8 @@ def is_compared_with_all(known: DecisionInput) -> bool:
 def _is_fed(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica receives from a primary that may have been set back.
 
-    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each process
-    writes a new file, so the position of such a thread is in another one.
+    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each
+    process writes a new file, so the position of such a thread is in another one.
     """
     written, read = primary.binlog_position, received_position(replica, primary.key)
     is_stale = primary.rewind is not None and written is not None and read is not None and read.file != written.file
