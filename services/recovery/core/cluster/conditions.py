@@ -57,9 +57,14 @@ def is_newly_forked(member: Member, _: DecisionInput) -> bool:
 
 
 def has_forked_source(member: Member, known: DecisionInput) -> bool:
-    """Its source is forked. If that is the primary, it has connected to its new process."""
+    """Its source is forked. If that is the primary, it has connected to its new process, and is not ahead of it."""
     sources = (source for source in known.cluster.members if source.is_forked and source.key in member.sources)
-    return any(source.role is not Role.PRIMARY or _has_reconnected(member, source) for source in sources)
+    return any(
+        # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
+        source.role is not Role.PRIMARY
+        or (_has_reconnected(member, source) and not evidence.still_lacking(member, known))
+        for source in sources
+    )
 
 
 def _has_reconnected(replica: Member, source: Member) -> bool:

@@ -89,7 +89,6 @@ def lost_in_restart(known: DecisionInput) -> str:
         return ""
     rewind = new_rewind(primary.record, reading)
     rewound = parsed(reading.flavor, rewind.gtid_set) if rewind else None
-    lacking = (lost_of_record(primary.record, reading), rewound and without(rewound, executed(reading)))
     behind = abandoned(known.situation(primary.key), reading)
     for holder in (member for member in known.cluster.responding if not member.is_forked):
         assert holder.reading is not None
@@ -99,12 +98,24 @@ def lost_in_restart(known: DecisionInput) -> str:
         is_comparable = primary.is_read_only or (is_cut_off and _is_read_before(holder.reading, reading))
         evidence = (
             behind.get(holder.key) if is_comparable else None,
-            *(_common(lost, has) for lost in lacking),
+            still_lacking(holder, known),
             _common(rewound, has) if is_cut_off else None,
         )
         if lost := next(filter(None, evidence), None):
             return f"{holder.key} has {lost}, which {primary.key} lacks"
     return ""
+
+
+def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
+    """Return transactions of a member that the primary has lost, and whose GTIDs it has not used again."""
+    primary, reading = known.primary, known.primary.reading
+    if reading is None or holder.reading is None:
+        return None
+    rewind = new_rewind(primary.record, reading)
+    rewound = parsed(reading.flavor, rewind.gtid_set) if rewind else None
+    lacking = (lost_of_record(primary.record, reading), rewound and without(rewound, executed(reading)))
+    has = received(holder.reading, primary.key)
+    return next(filter(None, (_common(lost, has) for lost in lacking)), None)
 
 
 def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
