@@ -7,7 +7,7 @@ trace and one message.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import wraps
 from typing import TYPE_CHECKING, Final
 
@@ -65,7 +65,7 @@ class Reporter:
         self._policies = policies
         self._tracing = tracing
         self._notifier = notifier
-        self._detections: dict[str, Sequence[PastSpan]] = {}
+        self._detections: dict[str, tuple[Instance | None, Finding | None, datetime]] = {}
         self._recoveries = meter.create_counter(
             **conventional(PREFIX + "recoveries"), description="Ended recoveries, by kind and state."
         )
@@ -97,15 +97,14 @@ class Reporter:
         """Store the evidence with which a recovery began; the node that ends the recovery adds it to the trace."""
         state, failed = self._node_state, record.recovery.failed
         if self._tracing is not None:
-            self._detections[record.recovery.recovery_id] = detection_of(
-                state.snapshot.instances.get(failed), state.findings.get(failed), utc_now()
-            )
+            detection = state.snapshot.instances.get(failed), state.findings.get(failed), utc_now()
+            self._detections[record.recovery.recovery_id] = detection
 
     @_harmless
     def ended(self, record: JournalRecord) -> None:
         """Report an ended recovery, if this node ended it."""
         recovery = record.recovery
-        detection = self._detections.pop(recovery.recovery_id, ())
+        detection = self._take_detection(recovery)
         if recovery.node != self._node:
             return
         self._count(recovery)
@@ -114,6 +113,15 @@ class Reporter:
         notification = of_recovery(recovery, self._policies.policy(recovery.cluster_id).block_period)
         if notification is not None:
             self._notifier.send(notification)
+
+    def _take_detection(self, recovery: Recovery) -> tuple[PastSpan, ...]:
+        if (detection := self._detections.pop(recovery.recovery_id, None)) is None:
+            return ()
+        failed, finding, begin_time = detection
+        if failed is None or failed.suspicion is None or not failed.suspicion.evidence:
+            # A finding can arrive before the reading that has its evidence.
+            failed = self._node_state.snapshot.instances.get(recovery.failed)
+        return detection_of(failed, finding, begin_time)
 
     def _count(self, recovery: Recovery) -> None:
         kind = recovery.kind.value

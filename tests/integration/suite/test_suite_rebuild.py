@@ -268,7 +268,13 @@ async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(t
 async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path) -> None:
     async with Lab() as lab:
         p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", options=("--plugin-load-add=mysql_clone.so",))
+        # MySQL throttles a clone only after it has run for a while, so a small one can finish at full speed.
+        await p.execute("CREATE TABLE app.ballast (id INT PRIMARY KEY, data LONGBLOB)")
+        for number in range(4):
+            await p.execute(f"INSERT INTO app.ballast VALUES ({number}, REPEAT(RANDOM_BYTES(1024), 8192))")
+        await fleet.caught_up()
         async with managed(fleet, tmp_path) as suite:
+            await r2.execute("SET GLOBAL clone_enable_compression = ON")
             await r2.execute("SET GLOBAL clone_max_concurrency = 1, GLOBAL clone_max_data_bandwidth = 1")
             await start(suite, f"rebuild {r2.endpoint}")
 
@@ -281,7 +287,7 @@ async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path
             await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_CANCELLED)
             assert "was not completed" in (await run(suite, f"rejoin {r2.endpoint}")).err
 
-            await r2.execute("SET GLOBAL clone_max_data_bandwidth = 0")
+            await r2.execute("SET GLOBAL clone_max_data_bandwidth = 0, GLOBAL clone_enable_compression = OFF")
             async with supervised(r2):
                 await start(suite, f"rebuild {r2.endpoint}")
                 await newest(suite, pb.RECOVERY_KIND_REBUILD)
