@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from datetime import datetime
 from functools import wraps
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +17,7 @@ from opentelemetry.metrics import Histogram, Meter, Observation
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery, trace_ids
@@ -28,6 +30,7 @@ from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.spans import PastSpan
 from services.shared.runtime.telemetry import add_gauge, conventional
+from services.shared.topology.instance import Instance
 
 if TYPE_CHECKING:
     from services.shared.runtime.tracing import Tracing
