@@ -113,9 +113,9 @@ def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
         return None
     rewind = new_rewind(primary.record, reading)
     rewound = parsed(reading.flavor, rewind.gtid_set) if rewind else None
-    lacking = (lost_of_record(primary.record, reading), rewound and without(rewound, executed(reading)))
+    not_reused = rewound and without(rewound, executed(reading))
     has = received(holder.reading, primary.key)
-    return next(filter(None, (_common(lost, has) for lost in lacking)), None)
+    return _common(lost_of_record(primary.record, reading), has) or _common(not_reused, has)
 
 
 def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
