@@ -20,10 +20,10 @@ from tests.support.recovery.topologies import NOW
 from tests.support.registry_items import downtime_item
 
 SERVERS: Final = 3_000
-LONGEST_S: Final = 0.06
-"""A fifth of the time for which the lease is known to be valid, as CPU time.
+LONGEST_S: Final = 0.1
+"""A third of the time for which the lease is known to be valid, as CPU time.
 
-On a busy machine it takes up to 0.03 s. With all recoveries at once it was 0.16 s; when each new downtime
+On a busy machine it takes up to 0.06 s. With all recoveries at once it was 0.16 s; when each new downtime
 discarded the plans of all findings, 0.14 s.
 """
 
