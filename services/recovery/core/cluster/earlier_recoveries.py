@@ -20,9 +20,9 @@ from services.recovery.core.cluster.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind
-from services.shared.advice.advice import Advice, WaitUntil, by_hand
-from services.shared.registry.items import moment
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.shared.advice.advice import Advice, ByHand, StartServer, WaitUntil, by_hand
+from services.shared.registry.items import Scope, moment
 from services.shared.registry.policy import value_text
 
 RELEASE_OF_BRAKE: Final = by_hand("check them").then(advised.acknowledge_all().that("ends the pause"))
@@ -160,10 +160,25 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
         outcome = f"recovery {named} {last.recovery.state.value}: {last.recovery.error or 'it has not lasted'}"
     if until == UNTIL_ACKNOWLEDGED:
         return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, Advice.of(acknowledge.that("allows the next attempt")))
+    attempt = WaitUntil("that attempt", until)
+    cure = by_hand("remove the cause").then(attempt)
+    if last is not None and _lacked_required_fence(last.recovery, context):
+        cure = Advice.of(StartServer(finding.instance, with_data=True)) | _without_fence(finding, context).then(attempt)
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
         f"{outcome}; the next attempt is at {moment(until)} ({member.failures} failed in a row)",
-        by_hand("remove the cause").then(WaitUntil("that attempt", until))
-        | Advice.of(acknowledge.that("allows it now")),
+        cure | Advice.of(acknowledge.that("allows it now")),
         until,
     )
+
+
+def _lacked_required_fence(failover: Recovery, context: GateContext) -> bool:
+    fence = failover.last_step(StepKind.FENCE, failover.failed)
+    has_failed = fence is not None and fence.state is not StepState.DONE
+    return failover.kind.counts_as_promotion and context.policy.fence_required and has_failed
+
+
+def _without_fence(finding: Finding, context: GateContext) -> Advice:
+    name = context.cluster.snapshot.scope_argument(finding.cluster_id)
+    request = advised.set_policy(Scope(finding.cluster_id), name, fence_required=False)
+    return Advice.of(ByHand(f"make sure that {finding.instance} takes no writes"), request)
