@@ -214,9 +214,15 @@ async def test_observing_suite_changes_nothing_and_says_why(tmp_path: Path) -> N
             await eventually(has_read_all, within=60, retry_on=grpc.aio.AioRpcError, message=suite.logs)
             fleet["p"].kill()
             await eventually(lambda: blockers_are(node, [pb.BLOCKER_POLICY]), within=20, message=suite.logs)
-            with pytest.raises(grpc.aio.AioRpcError) as refusal:
-                await node.recovery.StartRecovery(pb.StartRecoveryRequest(instance=endpoint(fleet["p"])), timeout=10)
-            assert parse_error(refusal.value).reason == "POLICY"
+
+            async def reason_once_started() -> str:  # A node lists blockers before it has read all that requests need.
+                request = pb.StartRecoveryRequest(instance=endpoint(fleet["p"]))
+                with pytest.raises(grpc.aio.AioRpcError) as refusal:
+                    await node.recovery.StartRecovery(request, timeout=10)
+                reason = parse_error(refusal.value).reason
+                return "" if reason == "DEPENDENCY_UNAVAILABLE" else reason
+
+            assert await eventually(reason_once_started, within=20, message=suite.logs) == "POLICY"
             assert not await is_writable(fleet["r1"])
             assert not await is_writable(fleet["r2"])
             assert await node.recoveries() == []
