@@ -76,16 +76,16 @@ $(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hat
 	@touch $@
 
 stores: setup ## Get etcd, Consul, ZooKeeper, HAProxy, Prometheus, BIND and Chromium for the tests (kept in .cache)
-	@$(PYTHON) -m tests.support.lab install-stores
+	@$(PYTHON) -m lab install-stores
 
 protos: setup ## Build the wheel of the contracts with its stubs into dist/
 	@$(UV) build --quiet --wheel --out-dir dist protos && ls dist/*.whl
 
 lab: setup ## Get the versions of MySQL and MariaDB that tests run on (kept in .cache)
-	@$(PYTHON) -m tests.support.lab install
+	@$(PYTHON) -m lab install
 
 default-lab: setup
-	@$(PYTHON) -m tests.support.lab install --default
+	@$(PYTHON) -m lab install --default
 
 docs: setup ## Generate the reference pages: settings, commands, API; wrap the prose of the others
 	@$(PYTHON) -m docs.reference.generate

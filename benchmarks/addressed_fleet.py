@@ -14,13 +14,13 @@ from datetime import timedelta
 from functools import lru_cache
 from typing import Final
 
+from lab import Fleet, Lab
 from services.discovery.core.model import ProbeDepth, ProbeResult
 from services.discovery.core.schedule import Slot
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
-from tests.support.lab import Fleet, Lab
 
 OPTIONS: Final = ("--bind-address=0.0.0.0", "--max-connections=3000", "--back-log=2000", "--mysqlx=OFF")
 

@@ -22,8 +22,8 @@ from primacy.recovery.v1 import health_pb2
 
 from benchmarks.profiles import Profile, prepare, under_load
 from benchmarks.report import progress, report_value
-from tests.support.lab import Flavor, Fleet, Lab
-from tests.support.suite import Suite, SuiteNode
+from lab import Flavor, Fleet, Lab
+from lab.nodes.suite import Suite, SuiteNode
 
 BENCH: Final = "alarms"
 _LOAD: Final = Profile("steady", connections=16, transactions_per_s=int(os.environ.get("RATE", "100")))

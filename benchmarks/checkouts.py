@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.report import progress
-from tests.support.forked import REPOSITORY
+from lab.nodes.forked import REPOSITORY
 
 
 def commit_of(revision: str) -> str:

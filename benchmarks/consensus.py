@@ -31,9 +31,9 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from benchmarks.consensus_clients import keep_alive, recoveries, step, write
 from benchmarks.consensus_parts import inprocess, snapshot, start
 from benchmarks.report import progress, report, report_value
+from lab import Lab
+from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
 from services.shared.runtime.status import parse_error
-from tests.support.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
-from tests.support.lab import Lab
 
 BENCH: Final = "consensus"
 _CLIENTS: Final = (1, 16)

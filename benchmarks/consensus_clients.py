@@ -10,7 +10,7 @@ from typing import Final
 
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
-from tests.support.consensus_group import LEASE, MemberProcess, register
+from lab.nodes.consensus_group import LEASE, MemberProcess, register
 
 COMMAND_BYTES: Final = 256
 _KEEP_ALIVE_S: Final = 1.0

@@ -13,7 +13,7 @@ from multiprocessing.synchronize import Event
 from typing import Final
 
 from benchmarks.report import progress, report_value
-from tests.support.scripted_node import ScriptedNode, cluster_named
+from lab.nodes.scripted_node import ScriptedNode, cluster_named
 
 _PAGES: Final = 200
 _CLUSTERS: Final = 500

@@ -55,18 +55,18 @@ from benchmarks.late import LateFailover
 from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
 from benchmarks.report import percentile, progress, report, report_value, table
 from benchmarks.writable import WritableWatch
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.engine_writer import writing_with_client
+from lab.eventually import eventually
+from lab.nodes.agent import agent_of
+from lab.nodes.behind_haproxy import behind_haproxy
+from lab.nodes.outcome import assert_conditions
+from lab.nodes.receivers import Figures as ReceivedMetrics
+from lab.nodes.receivers import Spans, otlp_receiver
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import switch_gtid_off
+from lab.writer import Outage, Writer, write_until_refused
 from services.shared.registry.policy import Durability
-from tests.support.agent import agent_of
-from tests.support.behind_haproxy import behind_haproxy
-from tests.support.engine_writer import writing_with_client
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import switch_gtid_off
-from tests.support.lab.writer import Outage, Writer, write_until_refused
-from tests.support.outcome import assert_conditions
-from tests.support.receivers import Figures as ReceivedMetrics
-from tests.support.receivers import Spans, otlp_receiver
-from tests.support.suite import Suite, SuiteNode
 
 BENCH: Final = "failover"
 _TOPOLOGY: Final = "p -> r1 r2"

@@ -37,15 +37,15 @@ from primacy.discovery.v1 import discovery_pb2
 
 from benchmarks.report import progress, report, report_value
 from benchmarks.wire_fleet import CENTER_PATTERN, PORT, layout
+from lab import Fleet, Lab
+from lab.eventually import eventually
+from lab.nodes.processes import children_of
+from lab.nodes.suite import Suite, SuiteNode
+from lab.packet_loss import NetworkLoss
+from lab.ports import ports_in_a_row
+from lab.writer import Writer
 from services.ctl.output import all_pages
 from services.gateway.metrics import metrics_of
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
-from tests.support.lab.packet_loss import NetworkLoss
-from tests.support.lab.ports import ports_in_a_row
-from tests.support.lab.writer import Writer
-from tests.support.processes import children_of
-from tests.support.suite import Suite, SuiteNode
 
 BENCH: Final = "fleet"
 MODES: Final = ("cost", "series", "commands", "kill", "center")

@@ -11,10 +11,10 @@ from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.report import percentile, progress, report, report_value
 from benchmarks.writable import WritableWatch
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, LabInstance
-from tests.support.lab.writer import Outage, Writer
-from tests.support.suite import Suite
+from lab import Fleet, LabInstance
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
+from lab.writer import Outage, Writer
 
 _BENCH: Final = "failover"
 _WARM_WRITES: Final = 200

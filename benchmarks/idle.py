@@ -20,11 +20,11 @@ from typing import Final
 import psutil
 
 from benchmarks.report import progress, report_value
+from lab import Lab
+from lab.nodes.agent import agent_of
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.nodes import Service
-from tests.support.agent import agent_of
-from tests.support.lab import Lab
-from tests.support.suite import Suite, SuiteNode
 
 BENCH: Final = "idle"
 MODE: Final = "poll"

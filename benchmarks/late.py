@@ -11,9 +11,9 @@ from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, LabInstance, Writer
-from tests.support.suite import Suite
+from lab import Fleet, LabInstance, Writer
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 
 AFTER_S: Final = 120.0
 _WARM_WRITES: Final = 200

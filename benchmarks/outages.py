@@ -34,13 +34,13 @@ from pymysql.cursors import DictCursor
 
 from benchmarks.checkouts import checkout_of
 from benchmarks.report import percentile, progress, report, report_value, table
-from tests.support.eventually import eventually
-from tests.support.forked import REPOSITORY
-from tests.support.lab import Flavor
-from tests.support.sites import CLUSTER, SITES, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
-from tests.support.sites.network import Host, address
-from tests.support.sites.node import Api, NodeUnavailable
-from tests.support.sites.server import connect
+from lab import Flavor
+from lab.eventually import eventually
+from lab.nodes.forked import REPOSITORY
+from lab.sites import CLUSTER, SITES, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
+from lab.sites.network import Host, address
+from lab.sites.node import Api, NodeUnavailable
+from lab.sites.server import connect
 
 BENCH: Final = "failover"
 FAULTS: Final = ("kill", "vanish")

@@ -39,19 +39,19 @@ import grpc
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from benchmarks.report import percentile, progress, report, table
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.busy import busy_machine
+from lab.eventually import eventually
+from lab.haproxy import OLDEST, Crowd
+from lab.nodes.agent import agent_of
+from lab.nodes.behind_haproxy import haproxy_of
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite
+from lab.pooled_application import PooledApplication, through_proxy, with_client
+from lab.supervised import supervised
 from services.agent.settings import FILE_VARIABLE
 from services.shared.registry.policy import Durability, Mode
 from services.shared.runtime.nodes import Service
-from tests.support.agent import agent_of
-from tests.support.behind_haproxy import haproxy_of
-from tests.support.busy import busy_machine
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.haproxy import OLDEST, Crowd
-from tests.support.pooled_application import PooledApplication, through_proxy, with_client
-from tests.support.suite import Suite
-from tests.support.supervised import supervised
 
 BENCH: Final = "planned"
 METRICS: Final = (

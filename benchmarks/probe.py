@@ -27,6 +27,8 @@ from typing import Final
 from benchmarks.addressed_fleet import AddressedFleet, AddressedProber
 from benchmarks.report import progress, report, report_value
 from benchmarks.watchers import measure_watchers
+from lab import Fleet, Lab
+from lab.eventually import eventually
 from services.discovery.app import DiscoveryApp
 from services.discovery.core.model import Remembered
 from services.discovery.settings import DiscoverySettings
@@ -34,8 +36,6 @@ from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import SteadyClock
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
 
 BENCH: Final = "probe"
 MODES: Final = ("poll", "hung", "rate", "burst", "watch")

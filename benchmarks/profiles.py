@@ -14,9 +14,9 @@ from typing import Final
 import psutil
 import pymysql
 
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, LabInstance
-from tests.support.lab.accounts import Account
+from lab import Flavor, Fleet, LabInstance
+from lab.accounts import Account
+from lab.eventually import eventually
 
 _SYSBENCH_SAMPLE_S: Final = 2.0
 # As in a pool, few connections are active. With a thread for each, two cores never recover from a short backlog.

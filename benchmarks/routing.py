@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.report import report
+from lab.eventually import eventually
+from lab.haproxy import HaProxy
+from lab.nodes.certificates import Authority
+from lab.nodes.scripted_routes import CLUSTER, HOST, RoutingNode
+from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
-from tests.support.certificates import Authority
-from tests.support.eventually import eventually
-from tests.support.lab.haproxy import HaProxy
-from tests.support.lab.ports import ports_in_a_row
-from tests.support.scripted_routes import CLUSTER, HOST, RoutingNode
 
 _SERVERS: Final = (3306, 3307, 3308)
 _RUN_S: Final = 2.0

@@ -37,13 +37,13 @@ from typing import Final
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from benchmarks.report import percentile, progress, report, report_value, table
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor
-from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
-from tests.support.sites.application import LOCAL_PROXY
-from tests.support.sites.network import VIRTUAL_IPS
-from tests.support.sites.node import Api, NodeUnavailable
-from tests.support.sites.virtual_ip import first_connection_time, promotion_time
+from lab import Flavor
+from lab.eventually import eventually
+from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
+from lab.sites.application import LOCAL_PROXY
+from lab.sites.network import VIRTUAL_IPS
+from lab.sites.node import Api, NodeUnavailable
+from lab.sites.virtual_ip import first_connection_time, promotion_time
 
 BENCH: Final = "sites"
 _UNMANAGED: Final = "unmanaged"

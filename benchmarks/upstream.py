@@ -14,12 +14,12 @@ from typing import Final
 import grpc
 
 from benchmarks.report import progress, report
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.imports import make_outside_source, start_import
-from tests.support.lab.writer import Writer
-from tests.support.operator import Operator
-from tests.support.suite import Suite
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.imports import make_outside_source, start_import
+from lab.nodes.operator import Operator
+from lab.nodes.suite import Suite
+from lab.writer import Writer
 
 _IDS_PER_WRITER: Final = 1_000_000
 _PAUSE_S: Final = 0.02

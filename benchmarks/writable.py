@@ -10,7 +10,7 @@ from typing import Final, Self
 
 import pymysql
 
-from tests.support.lab import LabInstance
+from lab import LabInstance
 
 _PERIOD_S: Final = 0.02
 _TIMEOUT_S: Final = 0.2

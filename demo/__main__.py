@@ -15,8 +15,8 @@ from pathlib import Path
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
 from demo.story import tell
+from lab import LabError
 from services.ctl.failure import CtlError
-from tests.support.lab import LabError
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -9,11 +9,11 @@ from primacy.recovery.v1 import health_pb2
 
 from demo.failure import StoryFailed
 from demo.views import NodeOpinion, opinions
+from lab import Fleet
+from lab.eventually import eventually
 from services.ctl.client import HEALTH, Suite
 from services.ctl.failure import CtlError
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet
 
 _SETTLE_WITHIN_S: Final = 90.0
 _AGREE_WITHIN_S: Final = 60.0

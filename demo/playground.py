@@ -22,13 +22,13 @@ from demo.failure import StoryFailed
 from demo.narrator import Narrator
 from demo.servers import deploy, keep_running
 from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_directory
+from lab import Fleet, Lab, LabError, LabInstance, Writer
+from lab.eventually import eventually
 from services.ctl.client import Suite
 from services.ctl.failure import CtlError
 from services.ctl.text import bad, columns, good, line, strong, warn
 from services.ctl.views.recoveries import recovery_cells
 from services.shared.runtime.nodes import NodeAddress, Service
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabError, LabInstance, Writer
 
 _TOPOLOGY: Final = "db1 -> db2 db3"
 _CLUSTER: Final = "shop"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from lab import Fleet, LabInstance, Writer
+from lab.eventually import eventually
 from services.ctl.text import Line, bad, good, line, strong
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, LabInstance, Writer
 
 _FOLLOW_WITHIN_S = 30.0
 

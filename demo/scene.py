@@ -13,14 +13,14 @@ from primacy.consensus.v1 import primary_pb2
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
 from demo.views import is_dead_primary, watch_findings, watch_primaries
+from lab import Writer
+from lab.eventually import eventually
 from services.ctl.client import Suite, blocked_findings
 from services.ctl.commands.recoveries import follow
 from services.ctl.text import Cell, bad, dim, good, strong, warn
 from services.ctl.views.findings import blockers_lines, finding_name
 from services.ctl.views.plan import loss_line, phases_line, steps_lines
 from services.shared.runtime.clock import utc_now
-from tests.support.eventually import eventually
-from tests.support.lab import Writer
 
 RECOVER_WITHIN_S: Final = 60.0
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Container
 from typing import Final
 
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.accounts import rebuild_grants
+from lab import Fleet, Lab, LabInstance
+from lab.accounts import rebuild_grants
 
 _POLL_S: Final = 0.2
 

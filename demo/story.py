@@ -16,6 +16,9 @@ from demo.scene import RECOVER_WITHIN_S, Scene, published, show_recovery
 from demo.servers import deploy, keep_running
 from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_directory
 from demo.views import NodeOpinion, opinions
+from lab import Fleet, Lab, Writer
+from lab.eventually import eventually
+from lab.pooled_application import with_client
 from services.ctl.client import Suite, leader_first
 from services.ctl.commands.recoveries import list_recoveries
 from services.ctl.text import Line, bad, columns, good, line, strong
@@ -24,9 +27,6 @@ from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.topology.snapshot import TopologySnapshot
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, Writer
-from tests.support.pooled_application import with_client
 
 TOPOLOGY: Final = "p -> r1 r2 r3"
 _CALL_TIMEOUT_S: Final = 3.0

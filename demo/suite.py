@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
+from lab import Fleet
+from lab.nodes.suite import free_base_port
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import parse_nodes
 from services.ctl.text import strong
 from services.ctl.up.supervisor import child_command
 from services.shared.runtime.nodes import NodeAddress
-from tests.support.lab import Fleet
-from tests.support.suite import free_base_port
 
 NODE_COUNT: Final = 3
 POLICY: Final = (

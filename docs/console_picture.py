@@ -13,8 +13,8 @@ from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
-from tests.support.browser import chromium
-from tests.support.scripted_node import ScriptedNode, cluster_named
+from lab.browser import chromium
+from lab.nodes.scripted_node import ScriptedNode, cluster_named
 
 _PICTURE: Final = Path(__file__).with_name("console.png")
 _WITHIN_MS: Final = 30_000

@@ -13,8 +13,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import services
+from lab import Flavor, Lab
 from services.shared.runtime.values import CONFIG_VARIABLE
-from tests.support.lab import Flavor, Lab
 
 _UNIT_TESTS = Path(__file__).parent / "unit"
 

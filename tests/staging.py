@@ -24,8 +24,8 @@ from typing import Any, Final
 import pymysql
 from sqlalchemy import Engine, exc
 
+from lab.eventually import eventually
 from tests.install.page import REPOSITORY, commands_of
-from tests.support.eventually import eventually
 
 _PAGE: Final = "tutorials/staging.md"
 _WRITE_PORT: Final = 23306

@@ -11,11 +11,11 @@ import grpc
 import pytest
 import pytest_asyncio
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.nodes import Service
 from tests.contract.tools import BufCurl, Grpcurl, Tool, find_grpcurl
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.suite import Suite, SuiteNode
 
 GRPC_SERVICES = tuple(service for service in Service if service is not Service.GATEWAY)
 

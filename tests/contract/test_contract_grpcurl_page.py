@@ -16,12 +16,12 @@ from typing import Any, Final
 
 import pytest
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import ALL_SERVICES
 from tests.contract.tools import ROOT, documents, find_grpcurl, run
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(900)]
 

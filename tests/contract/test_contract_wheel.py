@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from lab.nodes.consensus_group import consensus_group
 from tests.contract.tools import ROOT, run
-from tests.support.consensus_group import consensus_group
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]
 
@@ -172,7 +172,7 @@ def install_product(directory: Path, protos: Path, resolution: str) -> Path:
 @pytest.mark.parametrize("resolution", ["lowest-direct", "highest"])
 async def test_installed_product_fails_over(wheel: Path, tmp_path: Path, resolution: str) -> None:
     interpreter = install_product(tmp_path, wheel, resolution)
-    for package in ("demo", "tests"):  # Without `services`, which has to come from the wheel.
+    for package in ("demo", "lab"):  # Without `services`, which has to come from the wheel.
         (tmp_path / package).symlink_to(ROOT / package)
     command = ("env", f"--chdir={tmp_path}", str(interpreter))
 

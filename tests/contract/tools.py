@@ -13,8 +13,8 @@ from typing import Any, Final, Protocol
 from google.protobuf import json_format, symbol_database
 from google.rpc import error_details_pb2
 
-from tests.support.lab import conda
-from tests.support.lab.cache import cache_directory, made_once
+from lab import conda
+from lab.cache import cache_directory, made_once
 
 ROOT: Final = Path(__file__).parents[2]
 _CODES: Final = {3: "invalid_argument", 4: "deadline_exceeded", 5: "not_found", 9: "failed_precondition"}

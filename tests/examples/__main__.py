@@ -18,11 +18,11 @@ from typing import Final
 
 import grpc
 
+from lab import Lab
+from lab.engine_writer import application_url
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 from services.shared.runtime.nodes import Service
-from tests.support.engine_writer import application_url
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.suite import Suite
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"
 COMMANDS: Final = {

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.planned import installed, switch_over
+from lab import Flavor
+from lab.eventually import eventually
 from services.shared.runtime.nodes import Service
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor
 
 _ROOT: Final = Path(__file__).parents[2]
 _SWITCHOVERS: Final = 3

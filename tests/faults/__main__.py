@@ -17,11 +17,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from lab.errors import MissingPrerequisite
+from lab.sites import require_privileges
 from tests.faults.campaign import run_rounds
 from tests.faults.outcome import Outcome, summary
 from tests.faults.plan import series
-from tests.support.lab.errors import MissingPrerequisite
-from tests.support.sites import require_privileges
 
 _ENDLESS: Final = 100_000
 

@@ -11,12 +11,12 @@ from collections import deque
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
+from lab.sites import CLUSTER, Layout, Sites, deploy
 from tests.faults.checker import Checker, History
 from tests.faults.nemesis import Nemesis
 from tests.faults.outcome import Outcome
 from tests.faults.plan import Action, Plan, Policy
 from tests.faults.repair import restore, run_remedies
-from tests.support.sites import CLUSTER, Layout, Sites, deploy
 
 _BRIEF_S: Final = 2.0
 

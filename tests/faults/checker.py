@@ -16,13 +16,13 @@ from google.protobuf import json_format
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
+from lab.eventually import eventually
+from lab.sites import SQL_ERRORS, Server, Sites
+from lab.sites.application import Write
+from lab.sites.node import Api, NodeUnavailable, verdict_word
 from services.shared.mysql.gtid import parse_gtid_set
 from tests.faults.claims import Promotion, Violation, judge_loss, table_differences
 from tests.faults.outcome import Outcome
-from tests.support.eventually import eventually
-from tests.support.sites import SQL_ERRORS, Server, Sites
-from tests.support.sites.application import Write
-from tests.support.sites.node import Api, NodeUnavailable, verdict_word
 
 EVIDENCE_S: Final = 12.0
 """How long a claim may be out of date: two probes at the default interval, and a margin."""

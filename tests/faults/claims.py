@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from primacy.advice.v1.advice_pb2 import Advice
 
-from tests.support.sites.application import Write
+from lab.sites.application import Write
 
 
 class Violation(enum.StrEnum):

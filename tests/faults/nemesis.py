@@ -13,15 +13,15 @@ from typing import Final
 
 import pymysql
 
+from lab import Account
+from lab.eventually import eventually
+from lab.nodes.agent import Agent
+from lab.sites import CLUSTER, SITES, SQL_ERRORS, Server, Sites, subnet
+from lab.sites.application import Proxy
+from lab.sites.node import SERVICES, Node, NodeUnavailable, node_address
 from tests.faults.checker import Checker
 from tests.faults.claims import Promotion
 from tests.faults.plan import Action, Fault
-from tests.support.agent import Agent
-from tests.support.eventually import eventually
-from tests.support.lab import Account
-from tests.support.sites import CLUSTER, SITES, SQL_ERRORS, Server, Sites, subnet
-from tests.support.sites.application import Proxy
-from tests.support.sites.node import SERVICES, Node, NodeUnavailable, node_address
 
 _MOST_SERVERS: Final = 4
 _FEW_CONNECTIONS: Final = 10

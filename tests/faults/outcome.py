@@ -6,9 +6,9 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from lab.sites import Layout
 from tests.faults.claims import Violation
 from tests.faults.plan import Plan
-from tests.support.sites import Layout
 
 
 @dataclass

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
-from tests.support.lab import Flavor
-from tests.support.sites import Layout, OptionFile, SemiSync
+from lab import Flavor
+from lab.sites import Layout, OptionFile, SemiSync
 
 ROUNDS_PER_CLUSTER: Final = 10
 

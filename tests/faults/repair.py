@@ -7,10 +7,10 @@ import time
 
 from primacy.analysis.v1 import analysis_pb2
 
+from lab.sites import SQL_ERRORS, SemiSync, Server, Sites
+from lab.sites.node import Api
 from tests.faults.checker import EVIDENCE_S, Checker, finding_text
 from tests.faults.claims import Violation, remedy_commands
-from tests.support.sites import SQL_ERRORS, SemiSync, Server, Sites
-from tests.support.sites.node import Api
 
 
 async def run_remedies(sites: Sites, checker: Checker) -> bool:

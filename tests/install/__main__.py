@@ -21,15 +21,15 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from lab.directory import RunDirectory, sweep
+from lab.errors import LabError
+from lab.eventually import eventually
+from lab.sites import Server, require_privileges
+from lab.sites.application import Application, Ledger
+from lab.sites.network import Network, address
 from tests.install.machine import Machine
 from tests.install.page import Command, commands_of
 from tests.install.servers import start_servers
-from tests.support.eventually import eventually
-from tests.support.lab.directory import RunDirectory, sweep
-from tests.support.lab.errors import LabError
-from tests.support.sites import Server, require_privileges
-from tests.support.sites.application import Application, Ledger
-from tests.support.sites.network import Network, address
 
 _NODES: Final = {"db-a": "dc1", "db-b": "dc2", "db-c": "dc3"}
 _MOST_COMMANDS: Final = 3

@@ -20,17 +20,17 @@ from typing import Final
 
 import yaml
 
+from lab import Account
+from lab.directory import RunDirectory
+from lab.errors import LabError, MissingPrerequisite
+from lab.eventually import eventually
+from lab.sites import SITES, SQL_ERRORS, Server, require_privileges
+from lab.sites.application import Application, Ledger
+from lab.sites.network import Host, Network
+from lab.sites.server import connect
 from tests.install.kubernetes import PAUSE_IMAGE, WITHIN_S, ZONE, Cluster
 from tests.install.page import REPOSITORY, commands_of
 from tests.install.servers import start_servers
-from tests.support.eventually import eventually
-from tests.support.lab import Account
-from tests.support.lab.directory import RunDirectory
-from tests.support.lab.errors import LabError, MissingPrerequisite
-from tests.support.sites import SITES, SQL_ERRORS, Server, require_privileges
-from tests.support.sites.application import Application, Ledger
-from tests.support.sites.network import Host, Network
-from tests.support.sites.server import connect
 
 _PAGE: Final = "how-to/kubernetes.md"
 _IMAGE: Final = "registry.example.org/primacy:0.1.0"

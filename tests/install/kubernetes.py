@@ -23,14 +23,14 @@ import psutil
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.eventually import eventually
-from tests.support.lab import conda
-from tests.support.lab.cache import cache_directory, made_once
-from tests.support.lab.errors import MissingPrerequisite
-from tests.support.lab.packages import PackageSource
-from tests.support.lab.process import ServerProcess
-from tests.support.lab.stores import KINDS, find_program
-from tests.support.sites.network import Host, Network, address
+from lab import conda
+from lab.cache import cache_directory, made_once
+from lab.errors import MissingPrerequisite
+from lab.eventually import eventually
+from lab.packages import PackageSource
+from lab.process import ServerProcess
+from lab.sites.network import Host, Network, address
+from lab.stores import KINDS, find_program
 
 ZONE: Final = "topology.kubernetes.io/zone"
 WITHIN_S: Final = 600.0

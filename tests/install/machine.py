@@ -13,14 +13,14 @@ from typing import Final
 
 import psutil
 
-from tests.support.eventually import eventually
-from tests.support.lab.cache import cache_directory, made_once
-from tests.support.lab.errors import LabError, MissingPrerequisite
-from tests.support.lab.packages import PackageSource, debian_mirror, loaded
-from tests.support.lab.process import ServerProcess
-from tests.support.lab.stores import find_program
-from tests.support.sites.network import Host
-from tests.support.sites.programs import run
+from lab.cache import cache_directory, made_once
+from lab.errors import LabError, MissingPrerequisite
+from lab.eventually import eventually
+from lab.packages import PackageSource, debian_mirror, loaded
+from lab.process import ServerProcess
+from lab.sites.network import Host
+from lab.sites.programs import run
+from lab.stores import find_program
 
 _SUITE: Final = "bookworm"
 _NSPAWN: Final = PackageSource("systemd-container", _SUITE, ("systemd-container",), "")

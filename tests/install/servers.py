@@ -6,16 +6,16 @@ import contextlib
 from pathlib import Path
 from typing import Final
 
-from tests.support.agent import Agent
-from tests.support.certificates import Authority
-from tests.support.lab import parse_topology
-from tests.support.lab.accounts import Credentials
-from tests.support.lab.distribution import find_distribution
-from tests.support.lab.template import find_template
-from tests.support.sites import Layout, OptionFile, Server
-from tests.support.sites.disk import Disk
-from tests.support.sites.network import Network, address
-from tests.support.sites.programs import run
+from lab import parse_topology
+from lab.accounts import Credentials
+from lab.distribution import find_distribution
+from lab.nodes.agent import Agent
+from lab.nodes.certificates import Authority
+from lab.sites import Layout, OptionFile, Server
+from lab.sites.disk import Disk
+from lab.sites.network import Network, address
+from lab.sites.programs import run
+from lab.template import find_template
 
 _LAYOUT: Final = Layout("install", "mysql1@dc1 -> mysql2@dc2 mysql3@dc3", option_file=OptionFile.ALL_READ_ONLY)
 

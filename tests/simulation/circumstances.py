@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
+from lab.sites import OptionFile, SemiSync
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Agents, Policy
-from tests.support.sites import OptionFile, SemiSync
 
 
 class Moment(enum.Enum):

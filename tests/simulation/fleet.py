@@ -10,6 +10,9 @@ from typing import Final
 
 from primacy.recovery.v1 import hook_pb2_grpc
 
+from lab import parse_topology
+from lab.sites import OptionFile, SemiSync
+from lab.topology import InstanceSpec
 from services.shared.runtime.assembly import Api
 from tests.simulation.agent import Agent
 from tests.simulation.checker import Checker
@@ -25,9 +28,6 @@ from tests.simulation.model.world import World
 from tests.simulation.node import REBUILD_HOOK, SITES, Installation, Node
 from tests.simulation.scenario import Imports, Scenario
 from tests.simulation.workstation import Workstation
-from tests.support.lab import parse_topology
-from tests.support.lab.topology import InstanceSpec
-from tests.support.sites import OptionFile, SemiSync
 
 _OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
 _IMPORTED_DOMAIN: Final = 7

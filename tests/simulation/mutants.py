@@ -20,6 +20,7 @@ from multiprocessing.pool import Pool
 from pathlib import Path
 from typing import Final
 
+from lab.sites import OptionFile
 from services.ctl.app import load_commands
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
@@ -28,7 +29,6 @@ from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Family, Scenario, draw
 from tests.simulation.summary import ENOUGH_ROUNDS
-from tests.support.sites import OptionFile
 
 _CORE: Final = "services.recovery.core"
 _DECIDE: Final = f"{_CORE}.cluster.decide"

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
+from lab.topology import InstanceSpec
 from services.recovery.core.steps import operations as op
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
@@ -25,7 +26,6 @@ from tests.simulation.node import SITES, Node
 from tests.simulation.promises import health_of
 from tests.simulation.scenario import Event
 from tests.simulation.session import RECOVERY
-from tests.support.lab.topology import InstanceSpec
 
 _MOST_SERVERS: Final = 4
 _SUDDEN: Final = (

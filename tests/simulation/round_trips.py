@@ -12,13 +12,13 @@ import sys
 from collections.abc import Collection
 from typing import Final
 
+from lab.sites import Layout, OptionFile, SemiSync
 from services.shared.topology.server import Flavor
 from tests.simulation.clients import Router
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.world import Link
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.support.sites import Layout, OptionFile, SemiSync
 
 _ROUND_TRIP_S: Final = 0.02
 _SETTLE_S: Final = 4.0

@@ -14,11 +14,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from lab.sites import Layout, OptionFile, SemiSync
 from services.shared.topology.server import Flavor
 from tests.faults.plan import POLICIES, Action, Agents, Fault, Policy, weighted
 from tests.simulation import circumstances
 from tests.simulation.circumstances import Circumstance, Moment
-from tests.support.sites import Layout, OptionFile, SemiSync
 
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _THREE_NODES: Final = 0.1

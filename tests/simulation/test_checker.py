@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from lab.sites import Layout
 from services.ctl.failure import Exit
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
@@ -19,7 +20,6 @@ from tests.simulation.model.data import Transaction
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Family, Scenario
 from tests.simulation.summary import Summary
-from tests.support.sites import Layout
 
 pytestmark = pytest.mark.quick
 

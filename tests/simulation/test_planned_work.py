@@ -8,13 +8,13 @@ from functools import partial
 import pytest
 from primacy.recovery.v1 import health_pb2, planned_work_pb2
 
+from lab.topology import InstanceSpec
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.differences import RELEASES
 from tests.simulation.promises import health_of
 from tests.simulation.test_promises import STRICT, THREE, run
-from tests.support.lab.topology import InstanceSpec
 
 pytestmark = pytest.mark.quick
 

@@ -10,13 +10,13 @@ import pytest
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
+from lab.sites import Layout, OptionFile, SemiSync
 from services.ctl.client import RECOVERY
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import condition_of, health_of, is_promising, kill_as_announced
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.support.sites import Layout, OptionFile, SemiSync
 
 pytestmark = pytest.mark.quick
 

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from primacy.recovery.v1 import health_pb2
 
+from lab.sites import Layout, OptionFile, SemiSync
+from lab.topology import InstanceSpec
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import NO_BLOCK
@@ -30,8 +32,6 @@ from tests.simulation.rounds import Script, play
 from tests.simulation.scenario import Event, Scenario
 from tests.simulation.test_promises import STRICT, THREE
 from tests.simulation.test_stories import follow_advice
-from tests.support.lab.topology import InstanceSpec
-from tests.support.sites import Layout, OptionFile, SemiSync
 
 READ_ONLY = Layout("starts read-only", THREE, Flavor.MYSQL, SemiSync.OFF, OptionFile.ALL_READ_ONLY)
 WRITABLE = replace(READ_ONLY, name="starts writable", option_file=OptionFile.ALL_WRITABLE)

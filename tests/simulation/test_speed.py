@@ -8,6 +8,7 @@ from typing import Final
 
 import pytest
 
+from lab.sites import SemiSync
 from services.recovery.core.cluster.decision import Row
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
@@ -17,7 +18,6 @@ from tests.simulation.round_trips import layout_of, outage_s, round_trips
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
 from tests.simulation.test_promises import STRICT, THREE, run
-from tests.support.sites import SemiSync
 
 pytestmark = pytest.mark.quick
 

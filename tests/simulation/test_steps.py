@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from lab.sites import Layout
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Agents, Fault
 from tests.simulation.rounds import Outcome, play
 from tests.simulation.scenario import Event, Scenario
-from tests.support.sites import Layout
 
 pytestmark = pytest.mark.quick
 

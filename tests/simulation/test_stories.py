@@ -13,6 +13,7 @@ from primacy.consensus.v1.registry_pb2 import Policy
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2, topology_pb2
 
+from lab.sites import SemiSync
 from services.ctl.client import ANALYSIS, DISCOVERY, RECOVERY, TOPOLOGY
 from services.ctl.commands.registry.durability import durability_lines
 from services.ctl.text import COLUMNS, Line, plain
@@ -33,7 +34,6 @@ from tests.simulation.operators import recommended
 from tests.simulation.promises import health_of
 from tests.simulation.test_promises import STRICT, THREE, run
 from tests.support.advice import changes_of
-from tests.support.sites import SemiSync
 
 pytestmark = pytest.mark.quick
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 import pytest
 from primacy.discovery.v1 import discovery_pb2
 
+from lab.sites import Layout
 from services.ctl.client import DISCOVERY
 from tests.simulation.compare import differences
 from tests.simulation.fleet import Fleet
@@ -18,7 +19,6 @@ from tests.simulation.model.session import Account, connect
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario, draw
 from tests.simulation.transcript import Transcript, masked, output_of, paths
-from tests.support.sites import Layout
 
 _QUICK_EVERY: Final = 10
 """`make test` plays every tenth transcript with one node, and `make test-full` the others."""

@@ -23,11 +23,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from lab.sites import Layout
 from tests.faults.claims import Violation
 from tests.faults.plan import Action, Fault
 from tests.simulation.rounds import Outcome
 from tests.simulation.scenario import Event, Scenario
-from tests.support.sites import Layout
 
 T = TypeVar("T", Scenario, Event)
 

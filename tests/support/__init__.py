@@ -1,1 +1,1 @@
-"""What several tests share: real servers, fakes, waiting."""
+"""What several tests share: fakes, builders of values, and hostile peers."""

@@ -15,9 +15,9 @@ from urllib.request import urlopen
 
 import yaml
 
-from tests.support.forked import REPOSITORY
-from tests.support.lab.packages import loaded
-from tests.support.lab.stores import PROMETHEUS, StoreKind, StoreServer, find_program
+from lab.nodes.forked import REPOSITORY
+from lab.packages import loaded
+from lab.stores import PROMETHEUS, StoreKind, StoreServer, find_program
 
 RULES: Final = REPOSITORY / "compose" / "observability" / "alerts.yaml"
 DASHBOARDS: Final = REPOSITORY / "compose" / "observability" / "grafana" / "dashboards"

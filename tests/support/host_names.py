@@ -10,7 +10,7 @@ from collections.abc import Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
-from tests.support.lab.errors import MissingPrerequisite
+from lab.errors import MissingPrerequisite
 
 _CLONE_NEWNS: Final = 0x00020000
 T = TypeVar("T")

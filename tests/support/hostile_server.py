@@ -17,8 +17,8 @@ from typing import Any, Final, Protocol
 import pymysql
 from pymysql.constants import COMMAND
 
-from tests.support.lab import LabInstance
-from tests.support.lab.ports import ports_in_a_row
+from lab import LabInstance
+from lab.ports import ports_in_a_row
 from tests.support.mysql_stand_in import LOGIN_ACCEPTED, Answer, answered, greeting, mysql_stand_in
 
 _CAPABILITIES: Final = 0x0001 | 0x0200 | 0x8000 | 0x0001_0000 | 0x0002_0000 | 0x0008_0000

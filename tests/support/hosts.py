@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.forked import ForkedProcess
+from lab.ports import ports_in_a_row
 from services.ctl.certificates import Certificate
 from services.shared.runtime.certificates import NodeKeys
 from services.shared.runtime.nodes import LAST_OFFSET, NodeAddress, Service
-from tests.support.command_line import Done, primacy
-from tests.support.eventually import eventually
-from tests.support.forked import ForkedProcess
-from tests.support.lab.ports import ports_in_a_row
 
 _WITHIN_S: Final = 100.0
 _FOR_TESTS: Final = '[consensus]\nprofile = "wan"\nallow_volatile_store = true\n'

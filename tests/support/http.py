@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from tests.support.certificates import Certificate
+from lab.nodes.certificates import Certificate
 
 
 @dataclass(frozen=True, slots=True)

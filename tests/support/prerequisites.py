@@ -11,7 +11,7 @@ from collections.abc import Generator
 
 import pytest
 
-from tests.support.lab.errors import MissingPrerequisite
+from lab.errors import MissingPrerequisite
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -18,10 +18,10 @@ from typing import Any, Final
 from google.protobuf.json_format import MessageToDict
 from primacy.consensus.v1 import registry_pb2
 
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.suite import Suite, SuiteNode
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite, SuiteNode
 
 STORES: Final = Path(__file__).parents[1] / "testdata/stores"
 """One directory per release."""

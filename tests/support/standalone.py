@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import grpc
 
-from tests.support.eventually import eventually
-from tests.support.forked import ForkedProcess
+from lab.eventually import eventually
+from lab.nodes.forked import ForkedProcess
 
 _END_TIMEOUT_S: Final = 30.0
 

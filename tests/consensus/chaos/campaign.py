@@ -18,6 +18,10 @@ from typing import Final
 
 import grpc
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
+from lab.nodes.forked import REPOSITORY
+from lab.small_disk import small_disk
 from services.shared.runtime.clock import boottime_ns
 from tests.consensus.chaos.group_client import GroupClient
 from tests.consensus.chaos.holders import Asker, Executor, Holder
@@ -38,10 +42,6 @@ from tests.consensus.chaos.verdict import (
     unexpected_refusals,
 )
 from tests.consensus.proof.history import History
-from tests.support.consensus_group import Group, MemberProcess, consensus_group
-from tests.support.eventually import eventually
-from tests.support.forked import REPOSITORY
-from tests.support.small_disk import small_disk
 
 STEADY_S: Final = 60.0
 """Longest time until a group without faults has a leader that commits."""

@@ -9,8 +9,8 @@ from typing import Final, TypeVar
 
 import grpc
 
+from lab.nodes.consensus_group import Group, MemberProcess
 from services.shared.runtime.status import parse_error
-from tests.support.consensus_group import Group, MemberProcess
 
 T = TypeVar("T")
 

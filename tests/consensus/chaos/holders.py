@@ -12,12 +12,12 @@ from typing import Any, Final
 import grpc
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
+from lab.nodes.consensus_group import LEASE, NOT_FORWARDED, MemberProcess, new_id, register
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.status import parse_error
 from tests.consensus.chaos.group_client import changed_nothing
 from tests.consensus.proof.history import History
 from tests.consensus.proof.models import Acquire, Check, Granted, Held, Release
-from tests.support.consensus_group import LEASE, NOT_FORWARDED, MemberProcess, new_id, register
 
 MARGIN_NS: Final = 20_000_000
 """By how much a lease must outlast a statement (F4)."""

@@ -11,12 +11,12 @@ from typing import Final
 
 from primacy.consensus.v1 import journal_pb2, primary_pb2, state_pb2
 
+from lab.nodes.consensus_group import Group, MemberProcess, new_id
 from services.shared.topology.convert import key_from_proto
 from tests.consensus.chaos.group_client import GroupClient, NotDone, OutcomeOpen, Refused
 from tests.consensus.chaos.holders import Holder
 from tests.consensus.proof.history import History
 from tests.consensus.proof.models import EpochRegister, Read, Versioned, Write
-from tests.support.consensus_group import Group, MemberProcess, new_id
 
 KEYS: Final = tuple(str(uuid.uuid5(uuid.NAMESPACE_DNS, f"cluster-{number}")) for number in range(6))
 """Clusters whose primary is written; at most eight clients use each."""

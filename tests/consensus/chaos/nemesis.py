@@ -16,10 +16,10 @@ from typing import Final
 import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
 
+from lab.nodes.consensus_group import Group, MemberProcess
+from lab.proxy import TcpProxy
+from lab.small_disk import fill
 from services.shared.runtime.clock import boottime_ns
-from tests.support.consensus_group import Group, MemberProcess
-from tests.support.lab.proxy import TcpProxy
-from tests.support.small_disk import fill
 
 
 class Fault(Enum):

@@ -11,6 +11,7 @@ from typing import Final
 
 from primacy.consensus.v1 import journal_pb2, primary_pb2
 
+from lab.nodes.consensus_group import MemberProcess
 from services.consensus.core.state.journal import MAX_CLOSED
 from tests.consensus.chaos.holders import LEASE_KEY
 from tests.consensus.chaos.load import KEYS, Told
@@ -20,7 +21,6 @@ from tests.consensus.proof.linearizability import SearchTooLarge, check
 from tests.consensus.proof.member_trace import Line
 from tests.consensus.proof.models import EpochRegister, LeaseModel, Model, Read, Write
 from tests.consensus.proof.trace_check import check_traces, read_trace
-from tests.support.consensus_group import MemberProcess
 
 _PAGE: Final = 500
 _READ_S: Final = 30.0

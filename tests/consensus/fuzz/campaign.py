@@ -17,9 +17,9 @@ from typing import Final
 
 from primacy.consensus.v1 import raft_pb2 as pb
 
+from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
 from services.consensus.settings import ConsensusSettings
 from tests.consensus.fuzz.attacks import ATTACKS, Target
-from tests.support.consensus_group import Group, MemberProcess, consensus_group
 
 _AT_ONCE: Final = 8
 GROWTH_KB: Final = 32 * 1024

@@ -20,10 +20,10 @@ import grpc
 from primacy.consensus.v1 import consensus_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, new_id
 from tests.consensus.fuzz.attacks import ANSWERED, LEFT_OPEN, Target, connect, refusal_of, silent_streams
 from tests.consensus.fuzz.campaign import GROWTH_KB, resident_kb, target_of
-from tests.support.consensus_group import Group, MemberProcess, new_id
-from tests.support.eventually import eventually
 
 STREAMS: Final = 64
 """Streams that are opened by a caller who speaks the protocol, and say nothing either: those are refused by name."""

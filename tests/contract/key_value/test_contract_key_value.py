@@ -11,13 +11,13 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
+from lab.eventually import eventually
+from lab.stores import KINDS, StoreServer
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.integrations.publish.key_value_entries import StoreAddress, StoredEntries, Write, announcements
 from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
 from services.recovery.integrations.publish.stores import StoreAccess, StorePublisher, open_store
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
-from tests.support.lab.stores import KINDS, StoreServer
 from tests.support.recovery.stores import FakeResolver, FakeStore
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

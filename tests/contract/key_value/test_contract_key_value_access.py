@@ -13,13 +13,13 @@ from typing import Any, Final
 import grpc
 import pytest
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority, Certificate
+from lab.stores import KINDS, StoreKind, StoreServer
 from services.recovery.integrations.publish.etcd import EtcdAccount, message_class
 from services.recovery.integrations.publish.key_value_entries import StoreAddress, Write
 from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
 from services.recovery.integrations.publish.stores import StoreAccess, open_store
-from tests.support.certificates import Authority, Certificate
-from tests.support.eventually import eventually
-from tests.support.lab.stores import KINDS, StoreKind, StoreServer
 
 KEY: Final = "mysql/master/shop"
 VALUES: Final = {"": "db1:3306", "token": "7"}

@@ -15,6 +15,8 @@ from typing import Any, Final
 import pymysql
 from pymysql.cursors import DictCursor
 
+from lab import Account, Fleet, Lab, LabInstance, TcpProxy
+from lab.eventually import eventually
 from services.discovery.core.schedule import Pool
 from services.discovery.probe.prober import PymysqlProber
 from services.recovery.core.steps import operations as op
@@ -30,8 +32,6 @@ from services.shared.topology.value import altered
 from tests.contract.server_model.history import HOUR, NAMES, Action, Cause, Event, History, Send, Write
 from tests.contract.server_model.state import Names, Outcome, State, outcome_name, read, state_of
 from tests.simulation.model.data import is_report
-from tests.support.eventually import eventually
-from tests.support.lab import Account, Fleet, Lab, LabInstance, TcpProxy
 
 _PATIENCE_S: Final = 30.0
 _OPTIONS: Final = {

@@ -13,6 +13,7 @@ from typing import Any, Final
 import pytest
 import sqlalchemy as sa
 
+from lab import Lab, LabInstance
 from services.consensus.core.raft.model import Entry, EntryKind, RaftMember, configuration_of
 from services.consensus.core.state.machine import Mark
 from services.consensus.core.state.rows import SHAPES, STEPS
@@ -22,7 +23,6 @@ from services.consensus.store.loading import StoreIdentity
 from services.consensus.store.store import SqlStore, StoreOptions, open_store
 from services.consensus.store.tables import metadata
 from services.shared.topology.server import Flavor
-from tests.support.lab import Lab, LabInstance
 
 IDENTITY: Final = StoreIdentity("0a8b5b3e-0000-4000-8000-000000000001", 1, "ours")
 GROUP: Final = configuration_of(RaftMember(number, name=f"node{number}") for number in (1, 2, 3))

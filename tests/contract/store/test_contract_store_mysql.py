@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 
+from lab import LabInstance
+from lab.eventually import eventually
+from lab.nodes.consensus_group import consensus_group
 from services.consensus.core.raft.model import HardState
 from services.consensus.core.state.rows import LEASES, put
 from services.consensus.ports import StoreBroken, StoreLost, StoreRefused
@@ -16,9 +19,6 @@ from services.consensus.store_writes import StoreWrite
 from services.shared.topology.server import Flavor
 from tests.contract.store.commit_cutter import CommitCutter, Cut
 from tests.contract.store.conftest import LEASE, Database, entries, make_schema
-from tests.support.consensus_group import consensus_group
-from tests.support.eventually import eventually
-from tests.support.lab import LabInstance
 
 pytestmark = pytest.mark.mysql
 

@@ -20,6 +20,13 @@ import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.agent import Agent, agent_of, reports
+from lab.nodes.certificates import Authority
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite
+from lab.replication import contradict, executed_gtids, has_applied, hold_rows, is_replicating
 from services.agent.binary_log import with_checksum
 from services.agent.settings import FILE_VARIABLE
 from services.shared.mysql.binlog import GTIDS, HEADER
@@ -27,16 +34,9 @@ from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
-from tests.support.agent import Agent, agent_of, reports
-from tests.support.certificates import Authority
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
 from tests.support.impostor import impostor
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import contradict, executed_gtids, has_applied, hold_rows, is_replicating
 from tests.support.other_user import NOBODY
 from tests.support.recovery.lab_world import insert, rows
-from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
 FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]

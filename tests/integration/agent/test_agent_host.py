@@ -21,15 +21,15 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.agent import Agent, loopback_settings, require_capabilities
+from lab.replication import executed_gtids
+from lab.tls import unverified
 from services.agent.settings import read_settings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.nodes import Service
-from tests.support.agent import Agent, loopback_settings, require_capabilities
-from tests.support.eventually import eventually
 from tests.support.impostor import impostor
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import executed_gtids
-from tests.support.lab.tls import unverified
 from tests.support.recovery.lab_world import insert
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(180)]

@@ -8,12 +8,12 @@ import time
 
 import pytest
 
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor
-from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
-from tests.support.sites.network import VIRTUAL_IPS
-from tests.support.sites.node import Api, NodeUnavailable
-from tests.support.sites.server import connect
+from lab import Flavor
+from lab.eventually import eventually
+from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
+from lab.sites.network import VIRTUAL_IPS
+from lab.sites.node import Api, NodeUnavailable
+from lab.sites.server import connect
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
 LAYOUT = Layout("agents", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_WRITABLE, virtual_ips=True)

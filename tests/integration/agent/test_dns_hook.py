@@ -14,15 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.forked import REPOSITORY
-from tests.support.lab import Lab
-from tests.support.lab.packages import loaded
-from tests.support.lab.ports import lease_port
-from tests.support.lab.process import ServerProcess
-from tests.support.lab.stores import BIND, find_program
-from tests.support.suite import Suite
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.forked import REPOSITORY
+from lab.nodes.suite import Suite
+from lab.packages import loaded
+from lab.ports import lease_port
+from lab.process import ServerProcess
+from lab.stores import BIND, find_program
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(600)]
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command_line import primacy
-from tests.support.forked import REPOSITORY
+from lab.nodes.command_line import primacy
+from lab.nodes.forked import REPOSITORY
 
 SNAPSHOTS = REPOSITORY / "tests" / "testdata" / "snapshots"
 

@@ -12,9 +12,9 @@ import pytest_asyncio
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.analysis.v1 import analysis_pb2_grpc
 
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
-from tests.support.suite import Suite
+from lab import Fleet, Lab
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.asyncio(loop_scope="module")]
 

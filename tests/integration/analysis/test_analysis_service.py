@@ -15,13 +15,13 @@ from grpc_health.v1 import health_pb2
 from grpc_status import rpc_status
 from primacy.analysis.v1 import analysis_pb2 as pb
 
+from lab.eventually import eventually
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.status import parse_error
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
 from tests.integration.analysis.conftest import Analysis, FakeDiscovery
-from tests.support.eventually import eventually
 from tests.unit.analysis.builders import State, a_primary, a_replica, a_topology
 
 SERVICE = "primacy.analysis.v1.AnalysisService"

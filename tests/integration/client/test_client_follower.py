@@ -13,12 +13,12 @@ from primacy.consensus.v1 import state_pb2
 from primacy.consensus.v1.access_pb2 import SetBearerTokenRequest
 from primacy.consensus.v1.access_pb2_grpc import AccessServiceStub
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority
+from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
 from services.shared.runtime.trust import token_digest
 from tests.integration.client.scripted_primary import ScriptedPrimaryService
 from tests.integration.consensus.test_consensus_tls import equip
-from tests.support.certificates import Authority
-from tests.support.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
-from tests.support.eventually import eventually
 
 Nodes = tuple[ScriptedPrimaryService, ScriptedPrimaryService]
 CLUSTER_ID = new_id()

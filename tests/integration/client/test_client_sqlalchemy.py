@@ -10,10 +10,10 @@ from primacy.client.sqlalchemy import PrimaryChanged
 from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
 
+from lab import Flavor, Lab
+from lab.engine_writer import following_engine
+from lab.eventually import eventually
 from tests.integration.client.scripted_primary import ScriptedPrimaryService
-from tests.support.engine_writer import following_engine
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab
 
 PORT = text("SELECT @@port")
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from tests.support.consensus_group import Group, consensus_group
+from lab.nodes.consensus_group import Group, consensus_group
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -9,9 +9,9 @@ import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import primary_pb2, state_pb2
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, acquire, new_id
 from services.shared.runtime.status import parse_error
-from tests.support.consensus_group import Group, MemberProcess, acquire, new_id
-from tests.support.eventually import eventually
 
 _PAUSE_S = 0.005
 """Between two rounds: without it the writer alone would keep a core busy."""

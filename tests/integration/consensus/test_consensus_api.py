@@ -16,11 +16,8 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, lease_pb2, primary_pb2, raft_pb2, registry_pb2, state_pb2
 from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
-from services.consensus.core.state.journal import MAX_CLOSED
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.status import RemoteError, parse_error
-from services.shared.topology.convert import key_from_proto
-from tests.support.consensus_group import (
+from lab.eventually import eventually
+from lab.nodes.consensus_group import (
     LEASE,
     Group,
     MemberProcess,
@@ -31,7 +28,10 @@ from tests.support.consensus_group import (
     read,
     register,
 )
-from tests.support.eventually import eventually
+from services.consensus.core.state.journal import MAX_CLOSED
+from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.topology.convert import key_from_proto
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -16,12 +16,12 @@ from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority, Certificate
+from lab.nodes.command_line import primacy
+from lab.nodes.consensus_group import MemberProcess, consensus_group
 from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.consensus.test_consensus_tls import accepts_callers, equip
-from tests.support.certificates import Authority, Certificate
-from tests.support.command_line import primacy
-from tests.support.consensus_group import MemberProcess, consensus_group
-from tests.support.eventually import eventually
 
 HOSTILE = "\u202e\"'\\" * 200
 

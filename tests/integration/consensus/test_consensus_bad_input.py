@@ -13,11 +13,11 @@ import pytest
 from primacy.consensus.v1 import raft_pb2 as pb
 from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
 from services.shared.runtime.status import parse_error
 from tests.consensus.fuzz.attacks import OVERSIZE
 from tests.consensus.fuzz.campaign import resident_kb, target_of
-from tests.support.consensus_group import Group, MemberProcess, consensus_group
-from tests.support.eventually import eventually
 
 SILENT = 2_000
 

@@ -9,8 +9,8 @@ import grpc
 import pytest
 from primacy.consensus.v1 import primary_pb2, state_pb2
 
+from lab.nodes.consensus_group import Group, acquire, consensus_group, new_id, register
 from services.shared.runtime.status import parse_error
-from tests.support.consensus_group import Group, acquire, consensus_group, new_id, register
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import grpc
 import pytest
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import LEASE, acquire, consensus_group, new_id, read, register
 from services.shared.runtime.status import parse_error
-from tests.support.consensus_group import LEASE, acquire, consensus_group, new_id, read, register
-from tests.support.eventually import eventually
 
 
 async def test_three_members_commit_and_survive_the_leaders_death(tmp_path: Path) -> None:

@@ -11,9 +11,9 @@ import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, consensus_group, health, new_id
 from tests.integration.consensus.operating import Writer, add, all_vote, stored
-from tests.support.consensus_group import Group, MemberProcess, consensus_group, health, new_id
-from tests.support.eventually import eventually
 
 
 @contextlib.asynccontextmanager

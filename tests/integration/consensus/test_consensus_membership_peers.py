@@ -7,12 +7,12 @@ from pathlib import Path
 
 import grpc
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import MemberProcess, consensus_group
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.peers import Peers
 from tests.integration.consensus.operating import add
-from tests.support.consensus_group import MemberProcess, consensus_group
-from tests.support.eventually import eventually
 
 
 def discovery_of(member: MemberProcess) -> str:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import yaml
 
-from tests.support.consensus_group import MemberProcess, acquire, consensus_group
-from tests.support.eventually import eventually
-from tests.support.forked import REPOSITORY
+from lab.eventually import eventually
+from lab.nodes.consensus_group import MemberProcess, acquire, consensus_group
+from lab.nodes.forked import REPOSITORY
 
 PREFIX = "primacy_consensus_"
 

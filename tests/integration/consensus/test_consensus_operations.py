@@ -18,10 +18,10 @@ from google.protobuf import duration_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, health, new_id, read, register
 from services.shared.runtime.status import parse_error
 from tests.integration.consensus.operating import Writer, add, all_vote, described, stored, voters
-from tests.support.consensus_group import Group, MemberProcess, acquire, consensus_group, health, new_id, read, register
-from tests.support.eventually import eventually
 
 VISIBLE_S = 1.0  # Pushed, not asked for now and then; 0.1 s on a machine that does nothing else.
 """How soon a watch shows a change."""

@@ -16,11 +16,11 @@ from primacy.consensus.v1 import journal_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import MemberProcess, acquire, consensus_group, new_id, read
 from services.shared.registry.policy import values_of
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
-from tests.support.consensus_group import MemberProcess, acquire, consensus_group, new_id, read
-from tests.support.eventually import eventually
 
 if TYPE_CHECKING:
     from primacy.consensus.v1.registry_pb2_grpc import RegistryServiceAsyncStub

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.consensus_group import MemberProcess, acquire, consensus_group, register
-from tests.support.eventually import eventually
+from lab.eventually import eventually
+from lab.nodes.consensus_group import MemberProcess, acquire, consensus_group, register
 
 SHORT = {"snapshot_entries": "20", "trailing_entries": "5", "max_log": "1KiB", "session_ttl": "60s"}
 """A log that is compacted soon, whoever is behind."""

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from primacy.consensus.v1 import lease_pb2 as pb
 
-from tests.support.consensus_group import LEASE, consensus_group, new_id
-from tests.support.eventually import eventually
-from tests.support.receivers import Figures, Spans, otlp_receiver
+from lab.eventually import eventually
+from lab.nodes.consensus_group import LEASE, consensus_group, new_id
+from lab.nodes.receivers import Figures, Spans, otlp_receiver
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 

@@ -13,9 +13,9 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc, state_pb2, state_pb2_grpc
 
-from tests.support.certificates import Authority, Certificate
-from tests.support.consensus_group import Group, MemberProcess, consensus_group
-from tests.support.eventually import eventually
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority, Certificate
+from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
 
 
 @pytest.fixture

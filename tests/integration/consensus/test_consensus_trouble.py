@@ -15,10 +15,10 @@ import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, primary_pb2
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import acquire, consensus_group, health, register
+from lab.small_disk import small_disk
 from services.shared.runtime.status import parse_error
-from tests.support.consensus_group import acquire, consensus_group, health, register
-from tests.support.eventually import eventually
-from tests.support.small_disk import small_disk
 
 SMALL = {"store_stall": "500ms"}
 

@@ -9,10 +9,10 @@ import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
 from services.shared.runtime.status import parse_error
 from tests.integration.consensus.operating import Writer, add
-from tests.support.consensus_group import Group, MemberProcess, consensus_group
-from tests.support.eventually import eventually
 
 SPOKEN = "PRIMACY_CONSENSUS_MAX_GROUP_VERSION"
 OLD, NEW = "1", "2"

@@ -13,12 +13,12 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 from primacy.topology.v1 import topology_pb2 as shared
 
+from lab.eventually import eventually
+from lab.nodes.suite import free_base_port
 from services.ctl.__main__ import run
 from services.shared.runtime.errors import NoLeader
 from services.shared.runtime.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
-from tests.support.eventually import eventually
-from tests.support.suite import free_base_port
 
 A, B = "a:3306", "b:3306"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"

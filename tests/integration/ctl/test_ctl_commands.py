@@ -20,12 +20,12 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import cluster_pb2, health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.suite import free_base_port
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, InvalidField, NoLeader, NotLeader
 from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.ctl.ctl_world import SILENCE, FakeNode, running
-from tests.support.command_line import Done, primacy
-from tests.support.eventually import eventually
-from tests.support.suite import free_base_port
 
 P = "p:3306"
 R = "r:3306"

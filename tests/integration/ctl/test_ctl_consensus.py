@@ -8,9 +8,9 @@ from pathlib import Path
 
 import grpc
 
-from tests.support.command_line import Done, primacy
-from tests.support.consensus_group import Group, consensus_group
-from tests.support.eventually import eventually
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.consensus_group import Group, consensus_group
 
 
 async def consensus(group: Group, *arguments: str) -> Done:

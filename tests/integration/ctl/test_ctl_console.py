@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import free_base_port
 from services.shared.runtime.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
-from tests.support.command_line import primacy
-from tests.support.suite import free_base_port
 
 _BROWSER = """#!/bin/sh
 echo "$1" > {directory}/address

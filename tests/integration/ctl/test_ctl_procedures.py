@@ -23,13 +23,13 @@ import grpc
 import pymysql
 import pytest
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.haproxy import HaProxy, RoutedWriter
+from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.shared.runtime.nodes import Service
-from tests.support.eventually import eventually
 from tests.support.hosts import Host, Hosts, hosts_in
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.haproxy import HaProxy, RoutedWriter
-from tests.support.lab.ports import ports_in_a_row
 from tests.support.thief import Thief
 
 pytestmark = pytest.mark.timeout(900)

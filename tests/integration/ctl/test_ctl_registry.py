@@ -11,9 +11,9 @@ from typing import Any, Protocol
 import pytest
 import pytest_asyncio
 
+from lab.nodes.consensus_group import consensus_group, new_id
 from services.ctl.__main__ import run
 from services.shared.runtime.nodes import Service
-from tests.support.consensus_group import consensus_group, new_id
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

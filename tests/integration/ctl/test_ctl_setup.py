@@ -19,6 +19,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.forked import ForkedProcess
 from services.agent.settings import FILE_VARIABLE, read_settings
 from services.ctl.certificates import Authority
 from services.ctl.enrollment import enroll, signing_request
@@ -35,11 +39,7 @@ from services.shared.runtime.certificates import (
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
 from services.shared.runtime.nodes import NodeAddress, Service
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.forked import ForkedProcess
 from tests.support.hosts import Host, Hosts, hosts_in
-from tests.support.lab import Lab
 
 pytestmark = pytest.mark.timeout(600)
 

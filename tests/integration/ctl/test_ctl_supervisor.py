@@ -11,11 +11,11 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
+from lab.eventually import eventually
+from lab.nodes.suite import free_base_port
 from services.ctl.up.layout import ProcessSpec
 from services.ctl.up.supervisor import Event, EventKind, Supervisor
 from services.shared.runtime.nodes import Service
-from tests.support.eventually import eventually
-from tests.support.suite import free_base_port
 
 LISTEN = """
 import signal, socket, sys, time

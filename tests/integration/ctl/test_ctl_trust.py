@@ -16,6 +16,7 @@ import grpc
 import pytest
 from cryptography import x509
 
+from lab.eventually import eventually
 from services.ctl.certificates import Certificate
 from services.ctl.failure import CtlError
 from services.gateway.wrong_tokens import BURST
@@ -25,7 +26,6 @@ from services.shared.runtime.enrollment import Invitation
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
 from tests.integration.ctl.test_ctl_setup import redeem, refusal, verify_strictly
-from tests.support.eventually import eventually
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.http import client_tls, fetch
 from tests.support.thief import channel_of

@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.suite import free_base_port
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import free_base_port
 
 
 class Up:

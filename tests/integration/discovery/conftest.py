@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from lab import Fleet
 from tests.integration.discovery.discovery_world import Discovery
-from tests.support.lab import Fleet
 
 FAST = {"POLL": "500ms", "POLL_JITTER": "0.1"}
 

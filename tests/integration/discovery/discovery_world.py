@@ -12,6 +12,7 @@ import pytest
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 
+from lab.eventually import eventually
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import (
     cluster_from_proto,
@@ -24,7 +25,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import TopologySnapshot
-from tests.support.eventually import eventually
 from tests.support.standalone import StandaloneService
 
 

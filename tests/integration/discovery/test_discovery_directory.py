@@ -11,11 +11,11 @@ import pytest
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, journal_pb2_grpc, primary_pb2
 from primacy.topology.v1 import topology_pb2
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
 from services.shared.topology.role import Role
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Watch
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
 
 CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
 SLOW = {"POLL": "30s", "PRIMARY_POLL": "30s"}

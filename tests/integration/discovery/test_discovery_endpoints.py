@@ -7,11 +7,11 @@ import shutil
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.integration.discovery.conftest import StartDiscovery
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
 
 
 @pytest.mark.mysql

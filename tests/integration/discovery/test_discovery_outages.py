@@ -8,6 +8,8 @@ from datetime import timedelta
 import pymysql
 import pytest
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.probe.session import Session
 from services.shared.mysql.connect import ConnectionSettings
@@ -26,9 +28,7 @@ from tests.integration.discovery.test_discovery_topologies import (
     health_is,
     tree_known,
 )
-from tests.support.eventually import eventually
 from tests.support.hostile_server import hostile_replica
-from tests.support.lab import Lab, LabInstance
 
 SLOW_POLL = {"POLL": "30s", "PRIMARY_POLL": "30s"}
 """So slow that only a suspicion can have noticed."""

@@ -11,14 +11,14 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from lab.eventually import eventually
+from lab.nodes.processes import children_of
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import Pool, Rank, Slot
 from services.discovery.probe.worker_prober import WorkerProber
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
-from tests.support.processes import children_of
 
 SERVERS = [InstanceKey("127.0.0.1", port) for port in (1, 2, 3, 4)]
 """Nothing listens there: a probe by another process fails, and one by `Local` succeeds."""

@@ -9,6 +9,8 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
 
+from lab import Fleet, Lab
+from lab.eventually import eventually
 from services.shared.mysql.extra_transactions import lost_own
 from services.shared.topology.convert import instance_from_proto, key_from_proto
 from services.shared.topology.key import InstanceKey
@@ -16,8 +18,6 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Discovery, Watch, refused
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
 
 FLAVORS = [
     pytest.param(Flavor.MYSQL, id="mysql", marks=pytest.mark.mysql),

@@ -14,6 +14,8 @@ from typing import Any, Final
 import pytest
 from pymysql.constants import COMMAND
 
+from lab import Account, Lab, LabInstance
+from lab.eventually import eventually
 from services.discovery.core.classification import Classification, Classifiers
 from services.discovery.core.model import ProbeDepth
 from services.discovery.core.statements import SELECT_DUMP_UUIDS, statements_for
@@ -30,8 +32,6 @@ from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Account, Lab, LabInstance
 
 UUIDS = ("3e11fa47-71ca-11e1-9e33-c80aa9429562", "4350f323-7565-4e59-8763-4b1b83a0ce0e")
 

@@ -8,6 +8,9 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
 
+from lab import Fleet, Lab
+from lab.eventually import eventually
+from lab.replication import executed_gtids
 from services.analysis.convert import inspection_from_proto
 from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
@@ -17,9 +20,6 @@ from services.shared.topology.convert import key_from_proto
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Discovery
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
-from tests.support.lab.replication import executed_gtids
 
 HARDENED = {
     Flavor.MYSQL: ("--relay-log-recovery=ON", "--replica-parallel-workers=4"),

@@ -17,6 +17,10 @@ from playwright.async_api import Browser, Page, expect
 from primacy.consensus.v1 import journal_pb2, primary_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
+from lab.browser import chromium
+from lab.nodes.certificates import Authority, bearer_token, trust_state
+from lab.nodes.scripted_node import ScriptedNode, cluster_named
+from lab.ports import ports_in_a_row
 from services.analysis.core.checks.outages import discovery_of
 from services.gateway.rpc import Method, public_methods
 from services.recovery.core.model import advised
@@ -26,10 +30,6 @@ from services.shared.registry.policy import Mode
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
-from tests.support.browser import chromium
-from tests.support.certificates import Authority, bearer_token, trust_state
-from tests.support.lab.ports import ports_in_a_row
-from tests.support.scripted_node import ScriptedNode, cluster_named
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

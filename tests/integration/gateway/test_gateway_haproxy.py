@@ -15,13 +15,13 @@ from pathlib import Path
 
 import pytest
 
+from lab.eventually import eventually
+from lab.haproxy import OLDEST, SOURCE, Crowd, HaProxy
+from lab.nodes.scripted_routes import CLUSTER, HOST, RoutingNode
+from lab.packages import PackageSource
+from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab.haproxy import OLDEST, SOURCE, Crowd, HaProxy
-from tests.support.lab.packages import PackageSource
-from tests.support.lab.ports import ports_in_a_row
-from tests.support.scripted_routes import CLUSTER, HOST, RoutingNode
 
 _FAILURE_TIMEOUT_S = 4
 _CROWD = 400

@@ -13,17 +13,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabError, LabInstance, ServerFailed
-from tests.support.lab.directory import sweep
-from tests.support.lab.packet_loss import PacketLoss, require_network_admin
-from tests.support.lab.process import ServerProcess
+from lab import Flavor, Lab, LabError, LabInstance, ServerFailed
+from lab.directory import sweep
+from lab.eventually import eventually
+from lab.packet_loss import PacketLoss, require_network_admin
+from lab.process import ServerProcess
 
 _REPOSITORY = Path(__file__).resolve().parents[3]
 _FORKS = """
 import signal, sys
 from pathlib import Path
-from tests.support.forked import ForkedProcess
+from lab.nodes.forked import ForkedProcess
 settings = {"PRIMACY_ANALYSIS_LISTEN": "127.0.0.1:0"}
 print(*(ForkedProcess("services.analysis", settings, Path(sys.argv[1])).pid for _ in range(2)), flush=True)
 signal.pause()
@@ -31,7 +31,7 @@ signal.pause()
 
 _DROPS = """
 import signal, sys
-from tests.support.lab.packet_loss import PacketLoss, require_network_admin
+from lab.packet_loss import PacketLoss, require_network_admin
 loss = PacketLoss([int(sys.argv[1])], group=int(sys.argv[1]), connections=[(1, 2), (3, 4)])
 print("dropping", flush=True)
 signal.pause()
@@ -41,7 +41,7 @@ signal.pause()
 @pytest.fixture
 def orphan(tmp_path: Path) -> Iterator[int]:
     """The process id of a server whose lab was killed."""
-    command = [sys.executable, "-m", "tests.support.lab", "up", "lone", "--flavor", "mariadb"]
+    command = [sys.executable, "-m", "lab", "up", "lone", "--flavor", "mariadb"]
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     with subprocess.Popen(command, cwd=_REPOSITORY, env=environment, stderr=subprocess.PIPE, text=True) as parent:
         assert parent.stderr is not None
@@ -125,7 +125,7 @@ def test_machine_without_apt_is_told_which_packages_to_install(tmp_path: Path) -
     environment = {**os.environ, "PATH": str(tmp_path), "PRIMACY_LAB_CACHE": str(tmp_path / "cache")}
 
     done = subprocess.run(
-        [sys.executable, "-m", "tests.support.lab", "install-stores"],
+        [sys.executable, "-m", "lab", "install-stores"],
         cwd=_REPOSITORY,
         env=environment,
         capture_output=True,

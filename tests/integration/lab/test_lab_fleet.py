@@ -5,8 +5,8 @@ from __future__ import annotations
 import pymysql
 import pytest
 
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 
 FLAVORS = [
     pytest.param(Flavor.MYSQL, id="mysql", marks=pytest.mark.mysql),

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance, TcpProxy, Writer
-from tests.support.lab.replication import is_replicating
+from lab import Lab, LabInstance, TcpProxy, Writer
+from lab.eventually import eventually
+from lab.replication import is_replicating
 
 
 @pytest.fixture

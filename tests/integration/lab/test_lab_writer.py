@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance, Writer
+from lab import Lab, LabInstance, Writer
+from lab.eventually import eventually
 
 pytestmark = pytest.mark.mysql
 

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
+from lab.nodes.forked import REPOSITORY
 from tests.support.alert_rules import RULES, Case, alerts, check_alerts, promtool
-from tests.support.forked import REPOSITORY
 
 SHOP: Final = 'cluster="shop",cluster_id="c1"'
 

@@ -7,6 +7,8 @@ from datetime import timedelta
 
 import pytest
 
+from lab import Lab
+from lab.eventually import eventually
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.health.accounts import ReplicationUser, select_replication_users
@@ -14,8 +16,6 @@ from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, accounts_script, missing_privileges
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
 
 TIMEOUT = timedelta(seconds=20)
 

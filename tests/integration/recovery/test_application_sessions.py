@@ -7,11 +7,11 @@ import contextlib
 import pymysql
 import pytest
 
+from lab import Flavor, Lab
+from lab.eventually import eventually
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.shared.mysql.application_sessions import kill_idle
 from services.shared.mysql.connect import ConnectionSettings
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab
 from tests.support.recovery.lab_world import key_of
 
 

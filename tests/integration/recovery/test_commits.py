@@ -13,6 +13,8 @@ import pymysql
 import pytest
 from pymysql.constants.COMMAND import COM_QUERY
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.steps.block import block_step
@@ -23,8 +25,6 @@ from services.recovery.core.steps.operations import Operation, SetReadOnly, SetS
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery
 from tests.support.recovery.topologies import SEMI_SYNC

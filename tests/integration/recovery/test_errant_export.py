@@ -10,6 +10,10 @@ from typing import Any
 
 import pytest
 
+from lab import Fleet, Lab
+from lab.distribution import find_distribution
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 from services.ctl.__main__ import run
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.files import Export, export_to_directory
@@ -19,10 +23,6 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
-from tests.support.lab.distribution import find_distribution
-from tests.support.suite import Suite
 
 FLAVORS = pytest.mark.parametrize(
     "flavor",

@@ -19,6 +19,10 @@ from typing import Final
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import has_unapplied, is_replicating
+from lab.small_disk import small_disk
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
@@ -27,10 +31,7 @@ from services.recovery.core.model.step import RecoveryState, Step, StepKind, Ste
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.hostile_server import invented_replicas, uuid_of
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import has_unapplied, is_replicating
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import (
     LabWorld,
@@ -42,7 +43,6 @@ from tests.support.recovery.lab_world import (
     rows,
     told,
 )
-from tests.support.small_disk import small_disk
 
 USER: Final = "'primacy'@'%'"
 

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import JournalRecord, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
 from tests.support.recovery.lab_node import LabNode
 from tests.support.recovery.lab_world import LabWorld, is_writable, key_of
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import switch_gtid_off
 from services.recovery.core.model.step import RecoveryState
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import switch_gtid_off
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
 
 CHANGES = {

@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 
 

@@ -9,15 +9,15 @@ from functools import partial
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import check_privileges, is_replicating
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.servers.positions import received
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import check_privileges, is_replicating
 from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, insert, key_of, new_recovery, rows, told
 
 EVENTS = "SELECT EVENT_NAME AS name, STATUS AS status, DEFINER AS definer FROM information_schema.EVENTS"

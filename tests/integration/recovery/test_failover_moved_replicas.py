@@ -6,11 +6,11 @@ from functools import partial
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating, replicate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryState, StepState
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import is_replicating, replicate
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, rows, told
 
 

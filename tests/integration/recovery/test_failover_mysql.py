@@ -11,14 +11,14 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import has_unapplied
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
 from services.shared.topology.convert import instance_from_proto
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import has_unapplied
-from tests.support.suite import Suite, SuiteNode
 
 
 def endpoint(instance: LabInstance) -> str:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import is_writable
+from lab.replication import has_received_all, position_by_file
 from services.recovery.core.model.step import RecoveryState
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import has_received_all, position_by_file
-from tests.support.outcome import is_writable
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows
 
 

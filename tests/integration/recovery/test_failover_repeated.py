@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
+from lab import Lab
+from lab.eventually import eventually
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.step import RecoveryState
 from services.shared.mysql.privileges import Task
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
 from tests.support.recovery.lab_node import LabNode
 from tests.support.recovery.lab_world import LabWorld, is_writable, key_of
 from tests.support.recovery.topologies import CLUSTER

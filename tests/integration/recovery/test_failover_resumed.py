@@ -9,10 +9,10 @@ from typing import Final
 
 import pytest
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
 from services.recovery.core.model.step import RecoveryState, StepKind
 from services.shared.topology.instance import PromotionRule
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 
 BOUNDARIES: Final = (

@@ -9,11 +9,11 @@ from functools import partial
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import is_replicating
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows, told
 
 OTHER = "6f0d1c5e-0000-4000-8000-000000000002"

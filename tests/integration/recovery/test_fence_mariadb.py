@@ -8,13 +8,13 @@ from dataclasses import replace
 import pymysql
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import replicate
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.runtime.clock import utc_now
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import replicate
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.recovery.writers import ends_with, overriding_writer, tries_again, writers
 

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
+from lab import Flavor, Lab
 from services.recovery.core.servers.inventory import Inventory, differences, stores_rows, unexplained, with_parents
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.export.table_changes import table_changes
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.instance import Instance
-from tests.support.lab import Flavor, Lab
 from tests.support.recovery.lab_world import key_of
 
 pytestmark = pytest.mark.mysql

@@ -10,11 +10,11 @@ from typing import Final
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import executed_gtids, has_applied, has_received_all
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, StepKind, StepState
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import executed_gtids, has_applied, has_received_all
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, rows, told
 
 pytestmark = [

@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
+from lab import Lab
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from tests.support.lab import Lab
 
 
 @pytest.mark.mysql

@@ -18,11 +18,11 @@ from primacy.recovery.v1 import policy_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import topology_pb2 as change_pb
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.suite import Suite, SuiteNode
 
 MODES: Final = registry_pb2.Policy
 CHANGING: Final = re.compile(

@@ -16,6 +16,11 @@ import pymysql
 import pytest
 import pytest_asyncio
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import has_received_all, has_unapplied, is_replicating
+from lab.sockets import most_repeated
+from lab.writer import write_until_refused
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
@@ -29,11 +34,6 @@ from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import has_received_all, has_unapplied, is_replicating
-from tests.support.lab.sockets import most_repeated
-from tests.support.lab.writer import write_until_refused
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import (
     PATIENT,

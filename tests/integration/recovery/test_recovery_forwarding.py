@@ -14,6 +14,7 @@ import pytest_asyncio
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2_grpc
 
+from lab.nodes.certificates import Authority, Certificate
 from services.recovery.api.recovery_server import (
     ERROR_DOMAIN,
     ERRORS,
@@ -28,7 +29,6 @@ from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
-from tests.support.certificates import Authority, Certificate
 from tests.support.recovery.node import FINDING, Node, dead_primary, running
 
 FAILED = "p"

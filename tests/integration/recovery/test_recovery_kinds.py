@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating, replicate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import is_replicating, replicate
 from tests.support.recovery.lab_world import RECOVERY_ID, LabWorld, key_of, new_recovery
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from primacy.consensus.v1 import consensus_pb2 as pb
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import consensus_group, health, new_id
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.lease_holder import Presence
-from tests.support.consensus_group import consensus_group, health, new_id
-from tests.support.eventually import eventually
 
 
 async def test_member_is_ready_while_its_recovery_says_that_it_could_work(tmp_path: Path) -> None:

@@ -14,6 +14,8 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import registry_pb2
 
+from lab.eventually import eventually
+from lab.nodes.consensus_group import MemberProcess, consensus_group, new_id
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder
@@ -25,8 +27,6 @@ from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import InterruptedStep, RecoverySelection
 from services.recovery.core.model.step import RecoveryState
 from services.shared.runtime.clock import boot_id, boottime_ns
-from tests.support.consensus_group import MemberProcess, consensus_group, new_id
-from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import recovery_node
 from tests.support.recovery.node import FINDING, dead_primary

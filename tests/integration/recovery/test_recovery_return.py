@@ -10,15 +10,15 @@ from datetime import timedelta
 import pymysql
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import source_of
+from lab.replication import has_unapplied
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.mysql.privileges import Task
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import has_unapplied
-from tests.support.outcome import source_of
 from tests.support.recovery.lab_world import LabWorld, key_of, new_recovery, snapshot_of, told
 
 

@@ -8,11 +8,11 @@ from dataclasses import replace
 
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import is_replicating
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, snapshot_of
 
 ATTACHING = (StepKind.FENCE, StepKind.VERIFY, StepKind.ATTACH)

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.operations import StopReplica
 from services.recovery.core.steps.repoint import RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
 from tests.support.recovery.topologies import RECOVERY

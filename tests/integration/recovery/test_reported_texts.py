@@ -12,13 +12,13 @@ import pymysql
 import pytest
 from hypothesis import given, settings
 
+from lab import Flavor, Lab, LabInstance
 from services.recovery.core.steps.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import identifier, literal
 from services.shared.topology.instance import Instance
-from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.recovery.lab_world import key_of
 from tests.support.texts import FRAGMENTS, TEXTS
 

@@ -8,13 +8,13 @@ from datetime import timedelta
 import pytest
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from lab import Lab
 from services.recovery.clients.server_keys import ServerKeys
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.errors import AccessDenied
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
-from tests.support.lab import Lab
 
 
 async def never_written(server: InstanceKey, fingerprint: str) -> None:

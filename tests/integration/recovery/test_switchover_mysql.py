@@ -11,13 +11,13 @@ from typing import Final
 import pymysql
 import pytest
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import hold_rows, is_replicating
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.steps.catch_up import CatchUpCommand
 from services.shared.topology.instance import PromotionRule
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import hold_rows, is_replicating
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 from tests.support.recovery.topologies import RECOVERY

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating, switch_gtid_off
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, StepKind
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import is_replicating, switch_gtid_off
 from tests.support.recovery.lab_world import LabWorld, change_account, insert, is_writable, key_of, rows, told
 
 

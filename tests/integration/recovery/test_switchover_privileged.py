@@ -11,14 +11,14 @@ from functools import partial
 import pymysql
 import pytest
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.runtime.clock import utc_now
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.recovery.change_world import changing
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.recovery.writers import acknowledged, ends_with, overriding_writer, tries_again, writers

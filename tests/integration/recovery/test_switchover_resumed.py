@@ -9,11 +9,11 @@ from typing import Final
 
 import pytest
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import switch_gtid_off
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import switch_gtid_off
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, snapshot_of
 
 BOUNDARIES: Final = (

@@ -9,11 +9,11 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.status import parse_error
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.recovery.lab_world import insert, is_writable, rows
-from tests.support.suite import Suite, SuiteNode
 
 
 async def start(node: SuiteNode, primary: LabInstance, target: LabInstance) -> pb.Recovery:

@@ -14,13 +14,13 @@ import pymysql
 import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import execute_unlogged, is_replicating, switch_gtid_off
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.registry.policy import DEFAULT_POLICY, Durability, Policy
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import execute_unlogged, is_replicating, switch_gtid_off
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 
 STRICT = replace(DEFAULT_POLICY, durability=Durability.STRICT)

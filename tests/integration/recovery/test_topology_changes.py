@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRefused
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.messages.convert import change_to_proto
 from services.shared.mysql.privileges import Task
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import is_replicating
 from tests.support.recovery.change_world import ChangeWorld, changing
 
 

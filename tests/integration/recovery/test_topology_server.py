@@ -13,6 +13,7 @@ from google.protobuf import duration_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import topology_pb2 as pb
 
+from lab.nodes.registry_items import policy_item
 from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS, TOPOLOGY_SERVICE_NAME, topology_servicer
 from services.recovery.core.model.finding import ConsensusLeader
 from services.shared.registry.items import Scope
@@ -25,7 +26,6 @@ from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica
-from tests.support.registry_items import policy_item
 
 A, B = "a", "b"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"

@@ -7,13 +7,13 @@ from functools import partial
 
 import pytest
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.host_names import with_host_names
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import is_replicating
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows, told
 
 NAME = "db2.invalid"

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from lab import Lab
 from services.recovery.execute.accounts import UpstreamPasswords
 from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
 from services.shared.mysql.change_source import ChannelConfig
@@ -15,7 +16,6 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.topology.channel import ChannelSettings, TlsProfile
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from tests.support.lab import Lab
 
 pytestmark = pytest.mark.mysql
 

@@ -9,6 +9,9 @@ from datetime import timedelta
 
 import pytest
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.distribution import default_version
+from lab.eventually import eventually
 from services.discovery.core.model import ProbeDepth
 from services.discovery.probe.session import Session
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
@@ -21,9 +24,6 @@ from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.runtime.clock import SteadyClock, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.distribution import default_version
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.recovery.topologies import CLUSTER
 

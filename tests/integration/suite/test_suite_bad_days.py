@@ -18,13 +18,13 @@ from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import ended_recovery, recovery_of, writable
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.outcome import ended_recovery, recovery_of, writable
 from tests.support.recovery.lab_world import insert, rows
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.suite import Suite
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite
 
 
 @pytest.mark.mysql

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 
+from lab import Fleet, Lab
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.outcome import assert_conditions
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import Durability
 from services.shared.topology.server import Flavor
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
-from tests.support.outcome import assert_conditions
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

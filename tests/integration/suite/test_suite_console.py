@@ -10,14 +10,14 @@ import pytest
 from playwright.async_api import Page, expect
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Lab, LabInstance
+from lab.browser import chromium
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.outcome import source_of, writable
+from lab.nodes.suite import Suite
 from services.shared.runtime.nodes import Service
-from tests.support.browser import chromium
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab import Lab, LabInstance
-from tests.support.outcome import source_of, writable
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from primacy.discovery.v1 import discovery_pb2
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.outcome import assert_failed_over, recovery_of
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.topology.convert import key_from_proto
-from tests.support.eventually import eventually
 from tests.support.hostile_server import hostile_replica, impostor, invented_replicas, reading_replicas
-from tests.support.lab import Lab
-from tests.support.outcome import assert_failed_over, recovery_of
-from tests.support.suite import Suite, SuiteNode
 
 
 async def knows(node: SuiteNode, ports: Sequence[int]) -> bool:

@@ -14,11 +14,11 @@ from primacy.consensus.v1 import registry_pb2 as registry
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto, key_from_proto
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 

@@ -10,14 +10,14 @@ import pymysql
 import pytest
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
+from lab.nodes.outcome import writable
+from lab.replication import is_replicating, switch_gtid_off
 from services.shared.topology.server import Flavor
 from tests.integration.suite.test_suite_one_writer import ended
 from tests.integration.suite.test_suite_roles import remedy
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.lab.replication import is_replicating, switch_gtid_off
-from tests.support.operator import is_read_only, named_shop, promote_by_hand, suite_of
-from tests.support.outcome import writable
 from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]

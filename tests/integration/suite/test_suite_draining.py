@@ -9,9 +9,9 @@ from primacy.recovery.v1.node_report_pb2 import GetNodeReportRequest, RouterRepo
 from primacy.recovery.v1.node_report_pb2_grpc import NodeReportServiceStub
 
 from benchmarks.planned import installed, measure, switch_over
+from lab import Flavor
+from lab.eventually import eventually
 from services.shared.runtime.nodes import Service
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor
 
 
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])

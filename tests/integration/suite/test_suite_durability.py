@@ -14,14 +14,14 @@ import pytest
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.outcome import is_writable
+from lab.nodes.suite import Suite
+from lab.replication import check_privileges
 from services.shared.mysql.privileges import Task
-from tests.support.command_line import Done, primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import check_privileges
-from tests.support.outcome import is_writable
 from tests.support.recovery.lab_world import insert, rows
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

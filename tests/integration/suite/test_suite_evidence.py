@@ -14,17 +14,17 @@ from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.operator import Operator
+from lab.nodes.outcome import source_of, writable
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import replicate
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
 from tests.integration.suite.test_suite_one_writer import cluster_of, ended, endpoint
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import replicate
-from tests.support.operator import Operator
-from tests.support.outcome import source_of, writable
 from tests.support.recovery.writers import writers
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = pytest.mark.timeout(180)
 

@@ -14,12 +14,9 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.status import parse_error
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab
-from tests.support.lab.writer import Writer
-from tests.support.outcome import (
+from lab import Flavor, Lab
+from lab.eventually import eventually
+from lab.nodes.outcome import (
     assert_failed_over,
     ended_recovery,
     is_writable,
@@ -27,8 +24,11 @@ from tests.support.outcome import (
     source_of,
     writable,
 )
-from tests.support.processes import children_of
-from tests.support.suite import Suite
+from lab.nodes.processes import children_of
+from lab.nodes.suite import Suite
+from lab.writer import Writer
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.status import parse_error
 
 pytestmark = [pytest.mark.timeout(240)]
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab
-from tests.support.outcome import assert_failed_over, ended_recovery, recovery_of, writable
-from tests.support.suite import Suite
+from lab import Flavor, Lab
+from lab.eventually import eventually
+from lab.nodes.outcome import assert_failed_over, ended_recovery, recovery_of, writable
+from lab.nodes.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
 

@@ -9,12 +9,12 @@ import time
 import pytest
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Account, Flavor
+from lab.eventually import eventually
+from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Server, Sites, deploy, subnet
+from lab.sites.node import Api, NodeUnavailable
 from tests.faults.campaign import run_rounds
 from tests.faults.plan import Action, Fault, Plan
-from tests.support.eventually import eventually
-from tests.support.lab import Account, Flavor
-from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Server, Sites, deploy, subnet
-from tests.support.sites.node import Api, NodeUnavailable
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 

@@ -10,14 +10,14 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.recovery.v1 import health_pb2, health_pb2_grpc, policy_pb2, recovery_pb2
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.outcome import assert_failed_over
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import replicate
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import key_from_proto
-from tests.support.command_line import Done, primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import replicate
-from tests.support.outcome import assert_failed_over
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(240)]
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.operator import named_shop, suite_of
+from lab.replication import has_received_all
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.lab.replication import has_received_all
-from tests.support.operator import named_shop, suite_of
 from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(300)]

@@ -10,15 +10,15 @@ import pytest
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.galera import form_galera
+from lab.nodes.outcome import ENDED_WELL, assert_conditions, assert_stays_outside_its_group, source_of
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import is_replicating
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.snapshot import Cluster
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.galera import form_galera
-from tests.support.lab.replication import is_replicating
-from tests.support.outcome import ENDED_WELL, assert_conditions, assert_stays_outside_its_group, source_of
 from tests.support.recovery.lab_world import is_writable, rows
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mariadb]
 

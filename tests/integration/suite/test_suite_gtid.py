@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.operator import Operator, named_shop, suite_of
+from lab.replication import executed_gtids, has_applied, is_replicating, switch_gtid_off
+from lab.writer import Writer
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import executed_gtids, has_applied, is_replicating, switch_gtid_off
-from tests.support.lab.writer import Writer
-from tests.support.operator import Operator, named_shop, suite_of
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

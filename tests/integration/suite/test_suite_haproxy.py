@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.behind_haproxy import Routed, behind_haproxy
+from lab.nodes.suite import Suite
 from services.shared.registry.policy import Policy
 from services.shared.runtime.nodes import Service
-from tests.support.behind_haproxy import Routed, behind_haproxy
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab import Lab, LabInstance
 from tests.support.proxysql_stand_in import proxysql_stand_in
-from tests.support.suite import Suite
 
 
 async def _lose_quorum_then_replica(suite: Suite, routed: Routed, replica: LabInstance) -> None:

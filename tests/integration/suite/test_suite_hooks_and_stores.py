@@ -15,15 +15,15 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import assert_failed_over, is_writable, recovery_of
+from lab.nodes.suite import Suite, SuiteNode
+from lab.stores import KINDS, StoreServer
+from lab.writer import Writer
 from services.recovery.integrations.publish.key_value_entries import StoreAddress, Write
 from services.recovery.integrations.publish.ports import KeyValueStore
 from services.recovery.integrations.publish.stores import StoreAccess, open_store
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.stores import KINDS, StoreServer
-from tests.support.lab.writer import Writer
-from tests.support.outcome import assert_failed_over, is_writable, recovery_of
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(240)]
 

@@ -11,12 +11,12 @@ from google.protobuf.message_factory import GetMessages
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
+from lab import Lab
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite
 from services.shared.runtime.contract import contract_files, public_method_descriptors
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
-from tests.support.command_line import primacy
-from tests.support.lab import Lab
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
 

@@ -20,13 +20,13 @@ from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import ENDED_WELL, is_writable, source_of, writable
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import has_unapplied, is_replicating, replicate
 from services.shared.topology.convert import instance_from_proto
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import has_unapplied, is_replicating, replicate
-from tests.support.outcome import ENDED_WELL, is_writable, source_of, writable
 from tests.support.recovery.lab_world import insert, rows
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
 

@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.outcome import assert_failed_over, ended_recovery
+from lab.nodes.receivers import Figures, Spans, message_receiver, otlp_receiver
+from lab.nodes.suite import Suite
+from lab.ports import ports_in_a_row
 from services.shared.runtime.nodes import Service
 from tests.support.alert_rules import Prometheus, check_alerts, metrics_in_use, panel_queries, promtool, series_of
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.lab.ports import ports_in_a_row
-from tests.support.outcome import assert_failed_over, ended_recovery
-from tests.support.receivers import Figures, Spans, message_receiver, otlp_receiver
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.mysql]
 

@@ -14,13 +14,13 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import assert_failed_over, ended_recovery, is_writable, recovery_of, writable
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.outcome import assert_failed_over, ended_recovery, is_writable, recovery_of, writable
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

@@ -10,13 +10,13 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import source_of, writable
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import is_replicating, replicate
 from services.shared.registry.policy import WithoutObservers
 from services.shared.topology.convert import instance_from_proto
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import is_replicating, replicate
-from tests.support.outcome import source_of, writable
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 

@@ -10,12 +10,12 @@ from urllib.parse import quote
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.suite import Suite
 
 
 def encoded(text: str) -> str:

@@ -12,13 +12,13 @@ import pymysql
 import pytest
 from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_SWITCHOVER
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.operator import is_read_only, named_shop, suite_of
+from lab.replication import is_replicating
+from lab.supervised import supervised
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.lab.replication import is_replicating
-from tests.support.operator import is_read_only, named_shop, suite_of
-from tests.support.supervised import supervised
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

@@ -12,13 +12,13 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Flavor, Lab
+from lab.eventually import eventually
+from lab.nodes.outcome import is_writable
+from lab.nodes.suite import Suite
 from tests.integration.suite.test_suite_durability import Cluster
 from tests.integration.suite.test_suite_readiness import expect_readiness
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab
-from tests.support.outcome import is_writable
 from tests.support.recovery.lab_world import insert, rows
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

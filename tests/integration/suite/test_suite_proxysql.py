@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite
 from tests.support.proxysql_stand_in import proxysql_stand_in
-from tests.support.suite import Suite
 
 WRITER, READER = 10, 20
 

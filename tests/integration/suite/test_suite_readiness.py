@@ -13,16 +13,16 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import health_pb2_grpc, recovery_pb2
 
+from lab import Fleet, Lab
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority
+from lab.nodes.receivers import message_receiver
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.topology.convert import key_from_proto
-from tests.support.certificates import Authority
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab
-from tests.support.receivers import message_receiver
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]
 

@@ -16,18 +16,18 @@ import pytest
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.operator import Operator
+from lab.nodes.suite import Suite
+from lab.rebuild_hook import DatabaseHost, rebuild_hook
+from lab.replication import has_received_all, is_replicating
+from lab.supervised import supervised
 from services.shared.mysql.privileges import accounts_script
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import key_from_proto
-from tests.support.command_line import Done, primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.replication import has_received_all, is_replicating
-from tests.support.operator import Operator
-from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.recovery.lab_world import insert, is_writable, rows
-from tests.support.suite import Suite
-from tests.support.supervised import supervised
 
 pytestmark = pytest.mark.timeout(400)
 FLAVORS = [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor]

@@ -9,13 +9,13 @@ import grpc
 import pytest
 from primacy.recovery.v1 import health_pb2
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
+from lab.nodes.outcome import assert_conditions
+from lab.replication import replicate
 from services.shared.registry.policy import Durability
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.lab.replication import replicate
-from tests.support.operator import is_read_only, named_shop, promote_by_hand, suite_of
-from tests.support.outcome import assert_conditions
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 FLAVORS = pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)

@@ -9,15 +9,15 @@ import pytest
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.group import GROUP_NAME, form_group, group_primary, members_seen_by
+from lab.nodes.outcome import ENDED_WELL, assert_conditions, assert_stays_outside_its_group, source_of
+from lab.nodes.suite import Suite, SuiteNode
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.group import GROUP_NAME, form_group, group_primary, members_seen_by
-from tests.support.outcome import ENDED_WELL, assert_conditions, assert_stays_outside_its_group, source_of
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 _NOT_ON_BOOT = "--loose-group-replication-start-on-boot=OFF"

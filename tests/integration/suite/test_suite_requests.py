@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.suite import Suite
 from tests.integration.suite.test_suite_one_writer import ended
-from tests.support.eventually import eventually
-from tests.support.lab import Lab
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
 

@@ -11,13 +11,13 @@ import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
+from lab.nodes.suite import Suite
+from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import is_replicating, replicate
-from tests.support.operator import is_read_only, named_shop, promote_by_hand, suite_of
 from tests.support.recovery.lab_world import insert, rows
-from tests.support.suite import Suite
 
 pytestmark = [
     pytest.mark.mysql,

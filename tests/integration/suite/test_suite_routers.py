@@ -12,15 +12,15 @@ import pytest
 from primacy.recovery.v1 import health_pb2
 
 from benchmarks.planned import Installation, restart_with_agent
-from tests.support.behind_haproxy import haproxy_of
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.haproxy import OLDEST, SOURCE, HaProxy
-from tests.support.lab.packages import PackageSource
-from tests.support.lab.stores import KINDS, StoreServer
-from tests.support.operator import Operator, is_read_only, named_shop, suite_of
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.haproxy import OLDEST, SOURCE, HaProxy
+from lab.nodes.behind_haproxy import haproxy_of
+from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
+from lab.nodes.suite import Suite
+from lab.packages import PackageSource
+from lab.stores import KINDS, StoreServer
 from tests.support.proxysql_stand_in import proxysql_stand_in
-from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
 

@@ -11,15 +11,15 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from lab import Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.outcome import writable
+from lab.nodes.suite import Suite
+from lab.replication import executed_gtids, has_applied, has_received_all
 from services.shared.topology.server import Flavor
-from tests.support.command_line import Done, primacy
-from tests.support.eventually import eventually
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import executed_gtids, has_applied, has_received_all
-from tests.support.outcome import writable
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.recovery.writers import ends_with, overriding_writer, tries_again
-from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
 FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]

@@ -16,14 +16,14 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import assert_failed_over, ended_recovery
+from lab.nodes.suite import Suite
+from lab.sites.deployment import require_privileges
+from lab.sites.disk import Disk
 from services.recovery.core.safety.single_writer import Waiver
 from services.recovery.execute.session import LOCK
-from tests.support.eventually import eventually
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.outcome import assert_failed_over, ended_recovery
-from tests.support.sites.deployment import require_privileges
-from tests.support.sites.disk import Disk
-from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
 

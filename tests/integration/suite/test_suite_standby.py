@@ -10,11 +10,11 @@ from pathlib import Path
 import grpc
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.operator import Operator, is_read_only, promote_by_hand, suite_of
+from lab.writer import Writer
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.writer import Writer
-from tests.support.operator import Operator, is_read_only, promote_by_hand, suite_of
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

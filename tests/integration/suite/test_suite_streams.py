@@ -15,17 +15,17 @@ import grpc
 import pytest
 from primacy.consensus.v1 import primary_pb2, registry_pb2
 
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite, SuiteNode
 from services.consensus.core.state.registry import TRUST_KINDS
 from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
 from services.gateway.rpc import all_methods
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.roles import REQUIRED
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab import Lab
-from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]
 

@@ -11,13 +11,13 @@ import grpc
 import pytest
 from primacy.consensus.v1 import registry_pb2, state_pb2
 
-from tests.support.command_line import primacy
-from tests.support.eventually import eventually
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.outcome import assert_failed_over, source_of
+from lab.nodes.suite import Suite
+from lab.proxy import TcpProxy
 from tests.support.hostile_server import reading_replicas
-from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.proxy import TcpProxy
-from tests.support.outcome import assert_failed_over, source_of
-from tests.support.suite import Suite
 
 
 @pytest.mark.mysql

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.operator import named_shop, suite_of
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.operator import named_shop, suite_of
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 

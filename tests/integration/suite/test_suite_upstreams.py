@@ -8,16 +8,16 @@ from pathlib import Path
 import grpc
 import pytest
 
+from lab import Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.imports import make_outside_source, start_import
+from lab.nodes.operator import Operator, suite_of
+from lab.nodes.suite import Suite
+from lab.replication import is_replicating
+from lab.writer import Writer
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.imports import make_outside_source, start_import
-from tests.support.lab.replication import is_replicating
-from tests.support.lab.writer import Writer
-from tests.support.operator import Operator, suite_of
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

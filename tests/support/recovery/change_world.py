@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from lab import Fleet, LabInstance
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.record import ClusterRecord
@@ -15,7 +16,6 @@ from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.accounts import Credentials
 from services.shared.registry.items import Registry
-from tests.support.lab import Fleet, LabInstance
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
 from tests.support.recovery.topologies import CLUSTER

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
+from lab.eventually import eventually
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
@@ -14,7 +15,6 @@ from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from tests.support.eventually import eventually
 from tests.support.recovery.fakes import FakeLease, recovery_node
 from tests.support.recovery.lab_world import LabWorld
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS

@@ -12,6 +12,9 @@ from typing import Any
 
 import pytest
 
+from lab import Fleet, LabInstance
+from lab.eventually import eventually
+from lab.replication import is_replicating, replicate
 from services.discovery.core.observe import server_settings
 from services.discovery.core.statements import SELECT_IDLE_EVENTS
 from services.recovery.controller.policy import Policies
@@ -33,9 +36,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import SemiSync, ServerSettings
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
-from tests.support.eventually import eventually
-from tests.support.lab import Fleet, LabInstance
-from tests.support.lab.replication import is_replicating, replicate
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.topologies import CLUSTER, cluster_of
 

@@ -11,6 +11,8 @@ from typing import Final
 
 from google.protobuf.message import Message
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import registry_after
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.record import ClusterRecord
@@ -22,14 +24,12 @@ from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import utc_now
-from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica
-from tests.support.registry_items import registry_after
 
 FINDING: Final = Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True)
 

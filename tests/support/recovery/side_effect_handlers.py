@@ -9,6 +9,7 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from lab.eventually import eventually
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.hooks import (
     NO_HOOKS,
@@ -25,7 +26,6 @@ from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.hook import HookCommand
 from services.recovery.ports import SideEffectHandlers
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 
 
 class FakeCompanion:

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from tests.support.eventually import eventually
-from tests.support.lab import LabInstance, Writer
+from lab import LabInstance, Writer
+from lab.eventually import eventually
 
 _PATIENT_S: Final = 30.0
 """Longer than commits wait for an acknowledgement: what is acknowledged late counts, too."""

@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 import pytest
 from primacy.discovery.v1 import discovery_pb2
 
+from lab.eventually import eventually
 from services.analysis.app import AnalysisApp
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.kinds import AnyKind, FindingKind
@@ -25,7 +26,6 @@ from services.shared.runtime.errors import (
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
-from tests.support.eventually import eventually
 from tests.unit.analysis.builders import PRIMARY, START, State, a_primary, a_replica, a_topology, at
 
 K = FindingKind

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+from lab.nodes.registry_items import policy_item
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.evidence import PeerVerdicts
 from services.analysis.core.kinds import FindingKind
@@ -16,7 +17,6 @@ from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
-from tests.support.registry_items import policy_item
 from tests.unit.analysis.builders import (
     PRIMARY,
     State,

@@ -7,14 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.analysis.core.analyst import Analyst
-from services.analysis.core.kinds import FindingKind, NoticeKind
-from services.analysis.core.model import AnalysisLimits
-from services.analysis.core.registry import limits_under
-from services.shared.registry.items import FLEET, Registry, Scope
-from services.shared.topology.instance import PromotionRule
-from services.shared.topology.key import InstanceKey
-from tests.support.registry_items import (
+from lab.nodes.registry_items import (
     downtime_item,
     policy_item,
     registry_of,
@@ -22,6 +15,13 @@ from tests.support.registry_items import (
     setting_item,
     written,
 )
+from services.analysis.core.analyst import Analyst
+from services.analysis.core.kinds import FindingKind, NoticeKind
+from services.analysis.core.model import AnalysisLimits
+from services.analysis.core.registry import limits_under
+from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.topology.instance import PromotionRule
+from services.shared.topology.key import InstanceKey
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
 
 K = FindingKind

@@ -11,6 +11,7 @@ import grpc
 import pytest
 from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, raft_pb2, raft_pb2_grpc
 
+from lab.eventually import eventually
 from services.consensus.assemble import carrying
 from services.consensus.core.errors import MemberDoesNotLead, OutcomeUnknown, RecoveryClosed
 from services.consensus.server import ERRORS
@@ -22,7 +23,6 @@ from services.shared.runtime.errors import InvalidField, NoLeader
 from services.shared.runtime.forwarding import NEVER, Forwarded, ForwardInterceptor
 from services.shared.runtime.grpc_server import ErrorInterceptor
 from services.shared.runtime.roles import Role
-from tests.support.eventually import eventually
 
 DOMAIN = "consensus.primacy"
 RECORD = "/primacy.consensus.v1.JournalService/RecordStep"

@@ -10,6 +10,7 @@ from functools import partial
 
 import pytest
 
+from lab.eventually import eventually
 from services.consensus.app import ConsensusApp, MemberIdentity
 from services.consensus.background_tasks import keep_draining
 from services.consensus.core.errors import LeaseHeld, OutcomeUnknown
@@ -55,7 +56,6 @@ from services.consensus.ports import EXIT_STORE, Broken, Trouble, Written
 from services.consensus.store_health import StoreWatch
 from services.consensus.store_writes import StoreWrite
 from services.shared.runtime.clock import boottime_ns
-from tests.support.eventually import eventually
 from tests.support.raft import group_of
 
 GRANT = GrantLease("recovery", 1, "s1")

@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
+from lab.eventually import eventually
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.events import SnapshotSent
 from services.consensus.core.raft.log import Retention
@@ -36,7 +37,6 @@ from services.consensus.snapshots import MAX_OUTGOING, SnapshotSender
 from services.consensus.store_health import StoreWatch
 from services.consensus.store_writes import StoreWrite
 from services.shared.runtime.clock import boottime_ns
-from tests.support.eventually import eventually
 from tests.support.raft import group_of
 
 GROUP = "g"

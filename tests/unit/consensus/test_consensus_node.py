@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from lab.eventually import eventually
 from services.consensus.node import run_part
-from tests.support.eventually import eventually
 
 
 async def _fail() -> None:

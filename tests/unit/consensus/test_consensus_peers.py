@@ -11,6 +11,7 @@ import pytest
 from primacy.consensus.v1 import raft_pb2 as pb
 from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
+from lab.eventually import eventually
 from services.consensus.core.raft.messages import (
     AppendAck,
     AppendReject,
@@ -32,7 +33,6 @@ from services.consensus.transport.handshake import Handshake, KnownGroup
 from services.consensus.transport.peer_stream import MAX_QUEUE, SendQueue
 from services.consensus.transport.peers import PeerAddress, PeerEvents, Peers
 from services.shared.runtime.grpc_server import ErrorInterceptor
-from tests.support.eventually import eventually
 
 
 def beat(round_: int) -> Heartbeat:

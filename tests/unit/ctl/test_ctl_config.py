@@ -152,10 +152,10 @@ def test_repository_names_only_settings_that_exist() -> None:
     pattern = re.compile(rf"PRIMACY_((?:ALL|{'|'.join(service_of(kind).upper() for kind in KINDS)})_[A-Z_]*[A-Z])\b")
     unknown = {
         (str(file.relative_to(ROOT)), name)
-        for directory in ("services", "docs", "demo", "compose", "deploy", "examples", "tests", "benchmarks")
+        for directory in ("services", "docs", "demo", "compose", "deploy", "examples", "tests", "lab", "benchmarks")
         for file in (*ROOT.glob("*.yaml"), *(ROOT / directory).rglob("*"))
         if file.suffix in (".py", ".md", ".yaml", ".sh", ".service", ".tpl") and "node_modules" not in file.parts
         for name in pattern.findall(file.read_text(encoding="utf-8"))
-        if name not in (known_to_tests if directory in ("tests", "benchmarks") else known) | NOT_SETTINGS
+        if name not in (known_to_tests if directory in ("tests", "lab", "benchmarks") else known) | NOT_SETTINGS
     }
     assert unknown == set()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from lab.nodes.command_line import primacy
 from services.ctl.views.haproxy import STATE_FILE, Gateways, RoutedCluster, configuration
-from tests.support.command_line import primacy
 
 EXAMPLE = Path(__file__).parents[3] / "examples/haproxy/haproxy.cfg"
 GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)

@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 from primacy.consensus.v1 import registry_pb2
 
+from lab.nodes.registry_items import downtime_item, pool_item, registry_of, rule_item, site_item, tag_item, written
 from services.discovery.core.classification import Classification, Classifiers, label_queries
 from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import EndpointIgnored, Limits, ProbeDepth, Remembered
@@ -19,7 +20,6 @@ from services.shared.registry.items import Registry, Scope
 from services.shared.topology.channel import ChannelSettings
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.reading import ReadingGap
-from tests.support.registry_items import downtime_item, pool_item, registry_of, rule_item, site_item, tag_item, written
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 

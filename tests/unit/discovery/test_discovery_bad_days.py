@@ -12,6 +12,7 @@ from datetime import timedelta
 
 import pytest
 
+from lab.eventually import eventually
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import Pool, Rank, Slot
 from services.discovery.probe.operator_queries import OperatorQueries
@@ -22,7 +23,6 @@ from services.shared.runtime.clock import SteadyClock
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
-from tests.support.eventually import eventually
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.unit.discovery.test_discovery_probe import UUID, Server
 

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from lab.eventually import eventually
 from services.discovery.core.model import ProbeFailure
 from services.discovery.core.schedule import Pool
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.runtime.clock import SteadyClock
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.unit.discovery.fleets import REFUSED, instance, key
 from tests.unit.discovery.test_discovery_bad_days import CONNECTION, SIZES, Signals, listener, probe

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 
+from lab.eventually import eventually
 from services.discovery.probe.idle_watch import IdleWatch
-from tests.support.eventually import eventually
 
 
 async def test_end_is_told_once_and_again_to_who_begins_to_watch_what_has_ended() -> None:

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+from lab.eventually import eventually
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import PLACES_ASIDE, Pool
 from services.discovery.core.statements import select_dynamic
@@ -21,7 +22,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import Flavor
-from tests.support.eventually import eventually
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
 from tests.unit.discovery.test_discovery_bad_days import ROUTINE, prober, signals
 from tests.unit.discovery.test_discovery_probe import CONNECTION, UUID, Server, read, session_with

@@ -17,6 +17,8 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import pool_item, registry_of, tag_item
 from services.analysis.convert import inspection_from_proto
 from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
@@ -39,8 +41,6 @@ from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import ReportedReplica
 from services.shared.topology.reading import ReadingGap
-from tests.support.eventually import eventually
-from tests.support.registry_items import pool_item, registry_of, tag_item
 from tests.unit.discovery.fleets import REFUSED, instance, key
 from tests.unit.discovery.watched_fleet import ScriptedProber, ScriptedRunner, settings_for
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 import services.discovery
+from lab.eventually import eventually
 from services.discovery.core.model import Remembered
 from services.discovery.store import METADATA, SCHEMA_VERSION, SqlStore, StoreWriter
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
-from tests.support.eventually import eventually
 from tests.support.migrations import assert_migrations_match
 from tests.unit.discovery.fleets import instance, key
 

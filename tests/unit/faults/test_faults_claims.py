@@ -6,12 +6,12 @@ import math
 
 import pytest
 
+from lab.sites.application import Write
 from services.recovery.core.model import advised
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Promotion, Violation, judge_loss, remedy_commands, table_differences
-from tests.support.sites.application import Write
 
 
 def a_to_b(loss_limit: float) -> Promotion:

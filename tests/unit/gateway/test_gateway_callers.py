@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority, trust_state
+from lab.nodes.scripted_node import ScriptedNode, cluster_named
 from services.gateway.http import Receive, Response, Scope, Send
 from services.gateway.listener import CONNECTION, HttpListener
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.certificates import key_id, read_key
 from services.shared.runtime.identification import service_user
-from tests.support.certificates import Authority, trust_state
-from tests.support.eventually import eventually
 from tests.support.http import client_tls, fetch
-from tests.support.scripted_node import ScriptedNode, cluster_named
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
 
 

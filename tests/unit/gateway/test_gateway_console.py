@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from lab.eventually import eventually
+from lab.nodes.scripted_node import ScriptedNode, cluster_named
 from services.gateway.console.board import RESET, Board
-from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.scripted_node import ScriptedNode, cluster_named
 
 
 def _read(board: Board, seen: int | None) -> dict[str, Any]:

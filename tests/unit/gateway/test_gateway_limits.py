@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from lab.nodes.certificates import Authority, bearer_token, trust_state
 from services.gateway import http
 from services.gateway.http import LONGEST_OF_VIEWER, Response, read_body
 from services.gateway.listener import HttpListener
 from services.gateway.settings import GatewaySettings
 from services.gateway.wrong_tokens import BURST, INTERVAL_S
-from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
 

@@ -14,15 +14,15 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import change_pb2, policy_pb2, recovery_pb2, topology_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
+from lab.nodes.certificates import Authority, bearer_token, trust_state
+from lab.nodes.scripted_node import ScriptedNode, cluster_named
 from services.gateway.orchestrator.api import acts
 from services.gateway.orchestrator.tree import table, tree
 from services.gateway.orchestrator.values import Inventory
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.roles import TOKEN_PREFIX
 from services.shared.topology.convert import key_from_proto
-from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.http import client_tls, fetch
-from tests.support.scripted_node import ScriptedNode, cluster_named
 from tests.unit.gateway.test_gateway_rpc import Discovery, gateway
 
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
+from lab.eventually import eventually
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.gateway.routers import Router, Routers
 from services.recovery.health.routers import doubtful_routes, misrouted, obstacles, uninformed_routers
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 
 STREAM = Request("GET", "/routes/shop", "/routes/shop", headers={"primacy-router": "web1"})
 CLIENT, NAME, SHOP = "10.0.0.7:40000", "web1@10.0.0.7", ["shop"]

@@ -18,13 +18,13 @@ from primacy.consensus.v1 import (
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
+from lab.eventually import eventually
+from lab.nodes.certificates import trust_of
 from services.gateway.__main__ import serving
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.topology.readers import problem_of
-from tests.support.certificates import trust_of
-from tests.support.eventually import eventually
 from tests.support.http import fetch
 
 

@@ -14,6 +14,8 @@ from primacy.consensus.v1 import audit_pb2
 from primacy.consensus.v1.state_pb2 import TrustState
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority, bearer_token, trust_of, trust_state
 from services.gateway.__main__ import serving
 from services.gateway.rpc import public_methods
 from services.gateway.settings import GatewaySettings
@@ -22,8 +24,6 @@ from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED
 from services.shared.runtime.settings import ServiceSettings
-from tests.support.certificates import Authority, bearer_token, trust_of, trust_state
-from tests.support.eventually import eventually
 from tests.support.http import HttpAnswer, client_tls, fetch
 from tests.unit.runtime.test_runtime_roles import stub
 

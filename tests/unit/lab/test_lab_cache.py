@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lab.accounts import Credentials
-from tests.support.lab.cache import made_once
-from tests.support.lab.directory import RunDirectory, sweep
-from tests.support.lab.ports import lease_port, ports_in_a_row
+from lab.accounts import Credentials
+from lab.cache import made_once
+from lab.directory import RunDirectory, sweep
+from lab.ports import lease_port, ports_in_a_row
 
 
 def test_target_is_made_by_one_of_many_and_seen_whole_by_all(tmp_path: Path) -> None:
@@ -83,7 +83,7 @@ def test_leased_ports_differ_until_released() -> None:
 
 def test_ports_in_a_row_are_given_to_one_process_and_not_twice_in_a_row() -> None:
     mine = [ports_in_a_row(25) for _ in range(10)]
-    program = "from tests.support.lab.ports import ports_in_a_row; print(ports_in_a_row(25))"
+    program = "from lab.ports import ports_in_a_row; print(ports_in_a_row(25))"
     other = int(subprocess.run([sys.executable, "-c", program], check=True, capture_output=True).stdout)
 
     assert all(abs(one - another) >= 25 for one, another in itertools.combinations([*mine, other], 2))

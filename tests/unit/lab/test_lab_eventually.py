@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.support.eventually import eventually
+from lab.eventually import eventually
 
 
 async def test_answer_that_becomes_true_is_returned() -> None:

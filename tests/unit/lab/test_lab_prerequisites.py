@@ -6,7 +6,7 @@ import pytest
 
 TESTS = """
 import pytest
-from tests.support.lab.errors import MissingPrerequisite
+from lab.errors import MissingPrerequisite
 
 @pytest.fixture
 def program():

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.lab.topology import InstanceSpec, InvalidTopology, parse_topology
+from lab.topology import InstanceSpec, InvalidTopology, parse_topology
 
 
 def _of(source: str, name: str) -> InstanceSpec:

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from lab.distribution import find_distribution
+from lab.errors import MissingPrerequisite, ServerUnavailable
+from lab.wording import row_of_today, worded
 from services.shared.topology.server import Flavor
-from tests.support.lab.distribution import find_distribution
-from tests.support.lab.errors import MissingPrerequisite, ServerUnavailable
-from tests.support.lab.wording import row_of_today, worded
 
 
 def test_statements_of_today_are_sent_in_the_words_of_an_older_server() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.lab.writer import _Target, _willing
+from lab.writer import _Target, _willing
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from lab.nodes.certificates import Authority
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.client import may_be_unverified
-from tests.support.certificates import Authority
 
 
 @pytest.mark.parametrize(

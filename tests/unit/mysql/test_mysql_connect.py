@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from lab.nodes.certificates import Authority
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.errors import (
@@ -25,7 +26,6 @@ from services.shared.mysql.errors import (
     StatementFailed,
 )
 from services.shared.topology.key import InstanceKey
-from tests.support.certificates import Authority
 from tests.support.mysql_stand_in import mysql_stand_in
 
 SETTINGS = ConnectionSettings("user", "se-cret", connect_timeout=timedelta(milliseconds=200))

@@ -8,13 +8,13 @@ from dataclasses import replace
 
 import pytest
 
+from lab.eventually import eventually
 from services.consensus.core.errors import HoldOpen, MemberDoesNotLead, RecoveryClosed
 from services.consensus.core.state.commands import AdoptRecovery, Phase, RecordSteps
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.ports import JournalRefused
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import DomainError
-from tests.support.eventually import eventually
 from tests.support.machine_script import Script
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.node import Node, dead_primary, quiet, running

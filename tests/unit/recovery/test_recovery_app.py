@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.core.cluster.attempts import RecoveryFilter
 from services.recovery.core.model.errors import (
     NoActionableFinding,
@@ -27,7 +28,6 @@ from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLe
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, record_of, replica

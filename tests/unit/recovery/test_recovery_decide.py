@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from lab.nodes.registry_items import downtime_item
 from services.recovery.core.cluster import decide
 from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
@@ -49,7 +50,6 @@ from tests.support.recovery.topologies import (
     replica,
     uuid,
 )
-from tests.support.registry_items import downtime_item
 
 ON: dict[str, Any] = {"io_state": ThreadState.ON}
 RESTARTED: dict[str, Any] = {"process": PROCESS + 60}

@@ -12,6 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import downtime_item
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.step import RecoveryKind, StepKind
@@ -19,7 +21,6 @@ from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, dead_primary, quiet, running
 from tests.support.recovery.topologies import (
@@ -34,7 +35,6 @@ from tests.support.recovery.topologies import (
     replica,
     uuid,
 )
-from tests.support.registry_items import downtime_item
 
 
 def hung() -> FakeFleet:

@@ -13,6 +13,8 @@ import pytest
 from google.protobuf.message import Message
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import policy_item
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import EffectKind, ServerEffect
 from services.recovery.core.cluster.situation import Situation
@@ -30,7 +32,6 @@ from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync, ServerSettings
 from services.shared.topology.snapshot import TopologySnapshot
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import (
@@ -51,7 +52,6 @@ from tests.support.recovery.topologies import (
     snapshot,
     uuid,
 )
-from tests.support.registry_items import policy_item
 
 MINUTE = timedelta(minutes=1)
 OFF = SemiSync(source_enabled=False, replica_enabled=False)

@@ -10,6 +10,8 @@ from typing import Final
 import pytest
 from primacy.recovery.v1 import hook_pb2 as pb
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import policy_item
 from services.recovery.core.model.hooks import HookCall, HookFacts, HookPoint, Hooks
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
@@ -18,11 +20,9 @@ from services.recovery.integrations.hooks.caller import event_to_proto
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.shared.registry.items import Scope
 from services.shared.topology.snapshot_file import SnapshotFileError
-from tests.support.eventually import eventually
 from tests.support.recovery.node import Node, dead_primary, running
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS, hook
 from tests.support.recovery.topologies import CLUSTER, P
-from tests.support.registry_items import policy_item
 
 DEMANDED: Final = policy_item(Scope(CLUSTER), fence_required=True)
 FENCERS: Final = (hook(HookPoint.FENCE, "ipmi"), hook(HookPoint.FENCE, "switch"))

@@ -6,12 +6,12 @@ from typing import Final
 
 import pytest
 
+from lab.eventually import eventually
 from services.consensus.core.state.commands import Command
 from services.recovery.core.cluster.gates import forbidden_by
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState
-from tests.support.eventually import eventually
 from tests.support.machine_script import Script, origin
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.node import Node, dead_primary, quiet, running

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import pytest
 
+from lab.nodes.registry_items import downtime_item, policy_item, setting_item, written
 from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
 from services.recovery.core.cluster.record import MemberRecord, Pause
 from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
@@ -20,7 +21,6 @@ from services.shared.registry.observers import Observation, Observer, ObserverSt
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, record_of
-from tests.support.registry_items import downtime_item, policy_item, setting_item, written
 
 FINDING: Final = Finding(
     CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True, detect_time=NOW - timedelta(seconds=1)

@@ -14,6 +14,7 @@ from primacy.consensus.v1.registry_pb2 import Setting
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import node_report_pb2
 
+from lab.nodes.registry_items import policy_item
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.core.cluster.record import ClusterRecord
@@ -44,7 +45,6 @@ from tests.support.recovery.topologies import (
     snapshot,
     uuid,
 )
-from tests.support.registry_items import policy_item
 
 
 def report(node: str, **changes: Any) -> node_report_pb2.NodeReport:

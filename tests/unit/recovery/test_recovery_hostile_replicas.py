@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from lab import Fleet
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import Step, StepKind, StepState
@@ -35,7 +36,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Evidence, EvidenceKind, Suspicion
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from tests.support.hostile_server import InventedReplicas, uuid_of
-from tests.support.lab import Fleet
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
 from tests.support.recovery.fakes import FakeConsensus, FakeLease
 from tests.support.recovery.lab_world import LabWorld, new_recovery

@@ -14,10 +14,10 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import lease_pb2
 from primacy.consensus.v1 import lease_pb2_grpc as pb_grpc
 
+from lab.eventually import eventually
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder
 from services.shared.runtime.clock import boottime_ns
-from tests.support.eventually import eventually
 
 SESSION: Final = "5f1a2f1e-6d0c-4c3f-9f3d-1f0f3b1c2d4e"
 LIVE: Final = lease_pb2.KeepAliveResponse.STATE_LIVE

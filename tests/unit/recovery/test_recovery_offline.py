@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from lab.nodes.command_line import primacy
 from services.ctl.output import as_json
 from services.recovery import offline
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.topology.convert import snapshot_to_proto
 from services.shared.topology.instance import PromotionRule
-from tests.support.command_line import primacy
 from tests.support.recovery.topologies import gtids, planned, primary, replica, snapshot
 
 SERVERS = (primary(), replica("a"), replica("b", 90, data_center="west"))

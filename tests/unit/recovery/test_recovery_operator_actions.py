@@ -8,6 +8,7 @@ import pytest
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2 as pb
 
+from lab.nodes.registry_items import policy_item, setting_item, written
 from services.recovery.api.recovery_server import RecoveryServicer
 from services.recovery.core.model.recovery import RecoverySelection
 from services.shared.registry.items import FLEET, Scope
@@ -15,7 +16,6 @@ from services.shared.registry.policy import LossRule, Mode, policy_to_proto
 from services.shared.runtime.errors import InvalidField
 from tests.support.recovery.node import Node, dead_primary
 from tests.support.recovery.topologies import CLUSTER, P
-from tests.support.registry_items import policy_item, setting_item, written
 
 ADA: Final = written("ada", "careful", 9)
 P_ENDPOINT: Final = str(P)

@@ -11,6 +11,8 @@ from google.protobuf.message import Message
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import downtime_item, policy_item, rule_item, setting_item, written
 from services.recovery.api.recovery_server import RecoveryServicer
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.finding import BlockerKind
@@ -22,11 +24,9 @@ from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import PromotionRule
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, record_of, replica, uuid
-from tests.support.registry_items import downtime_item, policy_item, rule_item, setting_item, written
 
 ADA: Final = written("ada", "careful")
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"

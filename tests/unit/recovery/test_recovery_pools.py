@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 
+from lab.eventually import eventually
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.steps.fence import FenceCommand
@@ -20,7 +21,6 @@ from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.slots import IdleSessions
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.topologies import READ, RECOVERY, P, primary

@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
+from lab.nodes.registry_items import setting_item
 from services.recovery.core.cluster.earlier_recoveries import PAUSE
 from services.recovery.core.cluster.gates import first_blocker
 from services.recovery.core.cluster.registry_gates import GateContext
@@ -34,7 +35,6 @@ from tests.support.recovery.topologies import (
     primary,
     replica,
 )
-from tests.support.registry_items import setting_item
 
 RECONNECT: Final = RecoveryKind.RECONNECT
 LAGS: Final = Finding(

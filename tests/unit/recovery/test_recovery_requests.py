@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, RecoveryUnknown, TooLateToCancel
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.plan import PlanRefusal
@@ -16,7 +17,6 @@ from services.recovery.core.model.recovery import Precondition, Recovery, Recove
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NotLeader
 from services.shared.topology.channel import ThreadState
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, dead_primary, running
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.core.model.plan import LossState, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, ServerSettings
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, quiet, running
 from tests.support.recovery.topologies import (

@@ -10,14 +10,14 @@ from typing import Final
 
 import pytest
 
+from lab.eventually import eventually
+from lab.nodes.registry_items import downtime_item
 from services.recovery.core.model.recovery import JournalRecord
 from services.shared.registry.items import Scope
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.large_fleet import LargeFleet
 from tests.support.recovery.node import Node, quiet, running
 from tests.support.recovery.topologies import NOW
-from tests.support.registry_items import downtime_item
 
 SERVERS: Final = 3_000
 LONGEST_S: Final = 0.1

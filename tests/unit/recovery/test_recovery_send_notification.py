@@ -8,8 +8,8 @@ import os
 import sys
 from typing import Any
 
+from lab.nodes.receivers import message_receiver
 from services.recovery.integrations.notifications.send import VARIABLE
-from tests.support.receivers import message_receiver
 
 
 async def test_text_of_a_server_is_no_markup_for_the_reader() -> None:

@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.hooks import Hook, HookPoint, OnFailure
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from tests.support.eventually import eventually
 from tests.support.machine_script import Script
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.node import Node, dead_primary, quiet, running

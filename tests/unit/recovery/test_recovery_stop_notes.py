@@ -10,12 +10,12 @@ from datetime import UTC, datetime
 import pytest
 import pytest_asyncio
 
+from lab.eventually import eventually
 from services.recovery.controller.audit import MAX_KEPT, StopNotes
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.recovery import InterruptedStep
 from services.recovery.messages.convert import stop_to_proto
 from services.recovery.ports import JournalRefused, JournalUnavailable
-from tests.support.eventually import eventually
 
 STOP = InterruptedStep(
     "r1", 7, 3, "fence", "db1:3306", "SET GLOBAL read_only = ON", "the lease was lost", datetime.now(UTC)

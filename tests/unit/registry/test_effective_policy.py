@@ -8,6 +8,7 @@ from typing import Any, Final
 import pytest
 from primacy.consensus.v1 import registry_pb2
 
+from lab.nodes.registry_items import policy_item, written
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import (
     FIELDS,
@@ -21,7 +22,6 @@ from services.shared.registry.policy import (
     values_of,
 )
 from services.shared.topology.key import InstanceKey
-from tests.support.registry_items import policy_item, written
 
 DB1: Final = InstanceKey("db1", 3306)
 C1: Final = Scope("c1")

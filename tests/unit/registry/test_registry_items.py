@@ -8,11 +8,7 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.shared.registry.items import Registry, Scope
-from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
-from services.shared.topology.key import InstanceKey
-from services.shared.topology.snapshot import TopologySnapshot
-from tests.support.registry_items import (
+from lab.nodes.registry_items import (
     downtime_item,
     pool_item,
     registry_after,
@@ -22,6 +18,10 @@ from tests.support.registry_items import (
     tag_item,
     written,
 )
+from services.shared.registry.items import Registry, Scope
+from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
 
 NOW: Final = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 HOUR: Final = timedelta(hours=1)

@@ -22,6 +22,8 @@ from primacy.consensus.v1 import state_pb2
 from primacy.discovery.v1 import discovery_pb2  # noqa: F401  Its methods are looked up by name.
 from primacy.recovery.v1 import export_pb2, notification_pb2, recovery_pb2, topology_pb2  # noqa: F401  The same.
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority
 from services.shared.runtime import audit_trail
 from services.shared.runtime.audit import MAX_TEXT, RECORDED, message_text, recovery_id_of
 from services.shared.runtime.audit_trail import MAX_RECORDS, PERIOD_S, AuditOutput, AuditTrail, Refusals
@@ -30,8 +32,6 @@ from services.shared.runtime.errors import ClusterUnknown, InvalidField, NoLeade
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.roles import ROLE_MISSING, TOKEN_REFUSED, Role
 from services.shared.runtime.settings import ServiceSettings
-from tests.support.certificates import Authority
-from tests.support.eventually import eventually
 
 ANN = Caller("cert:ann", "10.0.0.9:4711", Role.ADMIN)
 

@@ -13,13 +13,13 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import policy_pb2, recovery_pb2, recovery_pb2_grpc, topology_pb2
 from primacy.topology.v1 import topology_pb2 as servers
 
+from lab.nodes.certificates import trust_of, trust_state
 from services.shared.runtime.authorization import named_by
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.identification import user_name
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
-from tests.support.certificates import trust_of, trust_state
 from tests.support.other_user import NOBODY, needs_root, relay_of
 
 DB1, DB2 = "db1:3306", "db2"

@@ -6,10 +6,10 @@ from typing import Any
 
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from lab.proxy import TcpProxy
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
-from tests.support.lab.proxy import TcpProxy
 
 
 async def test_first_call_reaches_a_service_on_another_continent() -> None:

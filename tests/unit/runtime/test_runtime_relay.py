@@ -12,6 +12,7 @@ import grpc
 import pytest
 from primacy.consensus.v1.registry_pb2 import SetTagRequest
 
+from lab.nodes.certificates import Authority, bearer_token, trust_of, trust_state
 from services.shared.runtime.call_limits import at_end
 from services.shared.runtime.callers import (
     FORWARDED_CALLER,
@@ -26,7 +27,6 @@ from services.shared.runtime.identification import Identity
 from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
-from tests.support.certificates import Authority, bearer_token, trust_of, trust_state
 
 REGISTRY = "primacy.consensus.v1.RegistryService"
 RECOVERY = "primacy.recovery.v1.RecoveryService"

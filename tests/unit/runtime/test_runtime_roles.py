@@ -19,6 +19,8 @@ from primacy.analysis.v1 import verdict_pb2, verdict_pb2_grpc
 from primacy.consensus.v1.state_pb2 import TrustState
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority, Certificate, bearer_token, trust_of, trust_state
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import key_id, read_key
 from services.shared.runtime.grpc_client import open_channel
@@ -27,8 +29,6 @@ from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.runtime.trust_source import TrustSource
-from tests.support.certificates import Authority, Certificate, bearer_token, trust_of, trust_state
-from tests.support.eventually import eventually
 
 PROTOS = Path(__file__).parents[3] / "protos"
 FILES = [

@@ -10,6 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from primacy.consensus.v1.state_pb2 import TrustState
 
+from lab.nodes.certificates import bearer_token, trust_state
 from services.shared.runtime.callers import CallerCredentials
 from services.shared.runtime.certificates import PrivateKey, Signer, key_id, names_in, new_key, signer_record
 from services.shared.runtime.clock import utc_now
@@ -17,7 +18,6 @@ from services.shared.runtime.identification import Identity
 from services.shared.runtime.issuers import GroupIssuers, OwnCertificates
 from services.shared.runtime.roles import Grant, Role
 from services.shared.runtime.trust import CertificateRefused, Trust
-from tests.support.certificates import bearer_token, trust_state
 
 NOW = utc_now()
 ADMIN = f"cert:{Grant(Role.ADMIN).uri}"

@@ -6,12 +6,12 @@ from datetime import timedelta
 import pytest
 from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
+from lab.eventually import eventually
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.messages.convert import change_to_proto
 from services.shared.topology.channel import ThreadState
-from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, record_of, replica

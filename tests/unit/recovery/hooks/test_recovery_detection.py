@@ -8,12 +8,12 @@ from typing import Final
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.core.cluster.detections import Detections, detection_call
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint, OnFailure
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from tests.support.eventually import eventually
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers
 from tests.support.recovery.topologies import CLUSTER, NOW, P, primary, replica, snapshot

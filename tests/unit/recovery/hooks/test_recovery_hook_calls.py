@@ -19,6 +19,7 @@ import pytest
 from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
+from lab.eventually import eventually
 from services.recovery.core.engine.lease import nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.hooks import (
@@ -40,7 +41,6 @@ from services.recovery.integrations.hooks.caller import HookCaller, open_hook_ch
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.recovery.fakes import FakeLease
 
 P = InstanceKey("p", 3306)

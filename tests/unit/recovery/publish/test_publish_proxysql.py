@@ -10,6 +10,7 @@ from datetime import timedelta
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.record import Closure, ClusterRecord, Drain
 from services.recovery.integrations.publish.proxysql import (
@@ -30,7 +31,6 @@ from services.recovery.integrations.publish.proxysql_statements import (
 )
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
-from tests.support.eventually import eventually
 from tests.support.proxysql_stand_in import ProxysqlStandIn, proxysql_stand_in
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, key, primary, replica, snapshot
 

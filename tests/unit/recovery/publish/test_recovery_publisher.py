@@ -10,13 +10,13 @@ from datetime import timedelta
 
 import pytest
 
+from lab.eventually import eventually
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.integrations.publish.key_value_entries import announcements
 from services.recovery.integrations.publish.ports import StoreUnavailable
 from services.recovery.integrations.publish.stores import StorePublisher
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
-from tests.support.eventually import eventually
 from tests.support.recovery.stores import FakeResolver, FakeStore
 
 SHOP = ClusterRecord("c1", "shop", InstanceKey("db1", 3306), "u1", epoch=1, log_index=10)

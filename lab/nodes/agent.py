@@ -1,0 +1,135 @@
+"""The agent of a database host as a real process. It needs root, or the capabilities of its unit."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from pathlib import Path
+
+import grpc
+import psutil
+import tomlkit
+from primacy.recovery.v1.health_pb2 import AgentReport
+
+from lab import LabInstance
+from lab.errors import MissingPrerequisite
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority
+from lab.nodes.forked import REPOSITORY, ForkedProcess
+from lab.nodes.suite import Suite
+from lab.process import ServerProcess
+from services.agent import sockets
+from services.agent.settings import FILE_VARIABLE
+from services.shared.runtime.clock import boot_id
+
+
+def require_capabilities() -> None:
+    try:
+        sockets.check_reset()
+    except OSError as error:
+        raise MissingPrerequisite("agents need root, and a kernel with CONFIG_INET_DIAG_DESTROY") from error
+
+
+class Agent:
+    """One agent, with its files in a directory."""
+
+    def __init__(self, directory: Path, settings: Mapping[str, object], *, namespace: str = "") -> None:
+        """Write its `agent.toml`; `namespace` is the file of its network namespace."""
+        directory.mkdir(parents=True, exist_ok=True)
+        self.directory = directory
+        self._namespace = namespace
+        self._process: ForkedProcess | ServerProcess | None = None
+        (directory / "agent.toml").write_text(tomlkit.dumps({"data_dir": str(directory), **settings}))
+
+    def __repr__(self) -> str:
+        return f"the agent in {self.directory.parent.name}"
+
+    @property
+    def log(self) -> str:
+        file = self.directory / "output.log"
+        return file.read_text() if file.exists() else ""
+
+    @property
+    def running(self) -> bool:
+        return self._process is not None and self._process.running
+
+    @property
+    def process(self) -> psutil.Process:
+        assert self._process is not None
+        return psutil.Process(self._process.pid)
+
+    def start(self, *interpreter: str) -> None:
+        """Start it unless it runs; with an interpreter of its own, it needs the memory of production."""
+        if not self.running:
+            file = str(self.directory / "agent.toml")
+            if interpreter:
+                variables = (f"{FILE_VARIABLE}={file}", f"PYTHONPATH={REPOSITORY}")
+                command = ("env", *variables, *interpreter, "-m", "services.agent")
+                self._process = ServerProcess(command, directory=self.directory)
+            else:
+                variables_by_name = {FILE_VARIABLE: file}
+                self._process = ForkedProcess(
+                    "services.agent", variables_by_name, self.directory, namespace=self._namespace
+                )
+
+    def reboot(self) -> None:
+        """Kill it, and let its next start see another boot: namespaces share the boot ID of the machine."""
+        self.kill()
+        if (state := self.directory / "state.json").exists():
+            state.write_text(state.read_text().replace(boot_id(), "earlier"))
+
+    def signal(self, number: signal.Signals) -> None:
+        if self._process is not None:
+            self._process.signal(number)
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.signal(signal.SIGKILL)
+            self._process.wait(30)
+
+
+def loopback_settings(
+    directory: Path, nodes: Sequence[str], ports: Iterable[int], **of_servers: str
+) -> dict[str, object]:
+    """Return the settings of an agent whose nodes have no TLS."""
+    certificate = Authority(directory / "tls").issue("agent")
+    return {
+        "nodes": list(nodes),
+        "allow_plaintext": True,
+        "tls": {"ca_file": str(certificate.ca), "key_file": str(certificate.key), "cert_file": str(certificate.cert)},
+        "servers": [{"port": port, "rescue_port": 0, **of_servers} for port in ports],
+    }
+
+
+async def reports(suite: Suite) -> list[dict[str, AgentReport]]:
+    """Return what each running node shows of agents, by endpoint."""
+    responses = [await node.health() for node in suite.running]
+    return [
+        {key: report for cluster in response.clusters for key, report in cluster.agents.items()}
+        for response in responses
+    ]
+
+
+@contextlib.asynccontextmanager
+async def agent_of(
+    suite: Suite, directory: Path, *servers: LabInstance, interpreter: Sequence[str] = (), **of_servers: str
+) -> AsyncIterator[Agent]:
+    """Run an agent for some servers, from the moment when all nodes have its reports."""
+    require_capabilities()
+    nodes, ports = [str(node.node) for node in suite.nodes], [server.port for server in servers]
+    agent = Agent(directory, loopback_settings(directory, nodes, ports, **of_servers))
+
+    async def is_known() -> bool:
+        return all(
+            server.endpoint in known and known[server.endpoint].running and not known[server.endpoint].silent
+            for known in await reports(suite)
+            for server in servers
+        )
+
+    try:
+        agent.start(*interpreter)
+        await eventually(is_known, within=30, retry_on=grpc.aio.AioRpcError, message=lambda: agent.log + suite.logs())
+        yield agent
+    finally:
+        agent.kill()

@@ -1,0 +1,122 @@
+"""What must be true after a failover, read from the servers, the application and every node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import grpc
+from primacy.recovery.v1 import recovery_pb2
+
+from lab import Fleet, LabInstance
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.suite import Suite, SuiteNode
+from services.shared.runtime.nodes import Service
+from services.shared.topology.server import Flavor
+
+ENDED_WELL = (recovery_pb2.Recovery.STATE_SUCCEEDED, recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES)
+
+
+async def is_writable(instance: LabInstance) -> bool:
+    """Return whether a server takes writes, by its own word."""
+    return await instance.variable("read_only") == "OFF"
+
+
+async def writable(instances: Sequence[LabInstance]) -> list[LabInstance]:
+    """Return which of the servers take writes."""
+    answers = await asyncio.gather(*(is_writable(instance) for instance in instances))
+    return [instance for instance, answer in zip(instances, answers, strict=True) if answer]
+
+
+async def source_of(instance: LabInstance) -> str:
+    """Return whom a server replicates from with both threads running, `host:port`; empty when it does not."""
+    mariadb = instance.flavor is Flavor.MARIADB
+    rows = await instance.query("SHOW SLAVE STATUS" if mariadb else "SHOW REPLICA STATUS")
+    host, io, sql = ("Master", "Slave_IO", "Slave_SQL") if mariadb else ("Source", "Replica_IO", "Replica_SQL")
+    if len(rows) != 1 or rows[0][f"{io}_Running"] != "Yes" or rows[0][f"{sql}_Running"] != "Yes":
+        return ""
+    return f"{rows[0][f'{host}_Host']}:{rows[0][f'{host}_Port']}"
+
+
+async def recovery_of(node: SuiteNode, failed: LabInstance) -> recovery_pb2.Recovery | None:
+    """Return the newest recovery of a dead primary that a node knows, or None."""
+    for recovery in await node.recoveries():
+        if recovery.instance == failed.endpoint and recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY:
+            return recovery
+    return None
+
+
+async def ended_recovery(suite: Suite, failed: LabInstance, *, within: float = 40.0) -> recovery_pb2.Recovery:
+    """Wait until every running node knows the recovery of a dead primary as ended; return it."""
+
+    async def ended() -> recovery_pb2.Recovery | None:
+        known = [await recovery_of(node, failed) for node in suite.running]
+        return known[0] if known and all(each is not None and each.HasField("end_time") for each in known) else None
+
+    found = await eventually(ended, within=within, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+    assert found is not None
+    return found
+
+
+async def assert_failed_over(suite: Suite, fleet: Fleet, failed: LabInstance) -> LabInstance:
+    """Check that one of the others took over, that it alone is writable, and that the rest follows it; return it.
+
+    A replica that follows nobody must be reported as lost.
+    """
+    recovery = await ended_recovery(suite, failed)
+    assert recovery.state in ENDED_WELL, recovery
+    others = [instance for instance in fleet if instance is not failed]
+    successor = next(instance for instance in others if instance.endpoint == recovery.successor)
+    assert await writable(others) == [successor]
+    lost = set(recovery.lost_replicas)
+    for replica in others:
+        if replica is not successor and replica.endpoint not in lost:
+            assert await source_of(replica) != "", f"{replica.name} follows nobody, and nobody says so"
+    await eventually(lambda: _published(suite, successor), within=10, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+    return successor
+
+
+async def _published(suite: Suite, successor: LabInstance) -> bool:
+    for node in suite.running:
+        entry = (await node.primaries()).get(successor.endpoint)
+        assert entry is not None, f"{node.name} does not name {successor.endpoint}"
+        assert entry.epoch == 2, entry
+    return True
+
+
+async def assert_conditions(node: SuiteNode, reasons: set[str], *, within: float = 40) -> None:
+    """Wait until the conditions of analysis that are not true have exactly these reasons."""
+
+    async def reached() -> bool:
+        clusters = await node.conditions()
+        untrue = [condition for conditions in clusters.values() for condition in conditions if condition.reason]
+        assert {condition.reason for condition in untrue} == reasons, [condition.evidence for condition in untrue]
+        return bool(clusters)
+
+    await eventually(reached, within=within, retry_on=grpc.aio.AioRpcError)
+
+
+async def assert_stays_outside_its_group(suite: Suite, member: LabInstance) -> None:
+    """Check that a read-only member outside its group is reported and stays so, also after a restart of discovery."""
+    node = suite.node(1)
+    nodes = f"--nodes={node.node}"
+
+    async def is_reported() -> bool:
+        findings = (await primacy("findings", nodes)).out
+        return await is_writable(member) or f"{member.endpoint} runs outside its group" in " ".join(findings.split())
+
+    await eventually(is_reported, within=40, message=suite.logs)
+    assert not await is_writable(member)
+
+    node.processes[Service.DISCOVERY].kill()
+    node.processes[Service.DISCOVERY].start()
+
+    async def is_refused() -> bool:
+        done = await primacy("read-only", member.endpoint, "off", nodes)
+        assert "runs outside its group" in " ".join(done.err.split()), done
+        return await is_reported()
+
+    await eventually(is_refused, within=40, message=suite.logs)
+    assert not await is_writable(member)
+    assert not [recovery for recovery in await node.recoveries() if recovery.steps]

@@ -1,0 +1,349 @@
+"""Installs servers, nodes, proxies and applications in three sites, through primacy's public interfaces only."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import shutil
+import signal
+import socket
+import ssl
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from lab import Account, Flavor, parse_topology
+from lab.accounts import rebuild_grants
+from lab.directory import RunDirectory, sweep
+from lab.distribution import find_distribution
+from lab.errors import MissingPrerequisite
+from lab.eventually import eventually
+from lab.nodes.agent import Agent, require_capabilities
+from lab.nodes.command_line import Done, primacy
+from lab.nodes.forked import REPOSITORY
+from lab.rebuild_hook import DatabaseHost, rebuild_hook
+from lab.sites.application import LOCAL_PROXY, Application, Ledger, Proxy
+from lab.sites.disk import Disk
+from lab.sites.network import SITES, VIRTUAL_IPS, Host, Network, address
+from lab.sites.node import CLUSTER, SERVICE_USER, Api, Node, NodeUnavailable, node_address, node_environment
+from lab.sites.programs import run
+from lab.sites.server import PORT, SQL_ERRORS, Layout, Server
+from lab.template import find_template
+from lab.topology import InstanceSpec
+from services.ctl.certificates import Authority
+from services.shared.runtime.certificates import AGENT
+
+_SERVER_IDS: Final = range(11, 20)
+"""Also the last part of their addresses."""
+_WORKSTATION: Final = "10.9.0.1"
+_START_S: Final = 90.0
+_T = TypeVar("_T")
+
+
+def require_privileges() -> None:
+    """Raise `MissingPrerequisite` unless this process may create namespaces and disks."""
+    try:
+        Host(_WORKSTATION).close()
+    except OSError as error:
+        raise MissingPrerequisite("sites need root with the right to create network namespaces") from error
+    if not os.access("/dev/loop-control", os.W_OK):
+        raise MissingPrerequisite("sites need loop devices")
+
+
+@contextlib.asynccontextmanager
+async def deploy(layout: Layout, *, applications: bool = True, checkout: Path = REPOSITORY) -> AsyncIterator[Sites]:
+    """Yield sites whose nodes monitor the cluster and whose applications write; remove everything afterwards.
+
+    Args:
+        applications: False = the sites have neither applications nor proxies.
+        checkout: Has the code of the nodes and of the command line.
+    """
+    require_privileges()
+    parent = Path(tempfile.gettempdir())
+    sweep(parent)
+    async with contextlib.AsyncExitStack() as cleanup:
+        directory = RunDirectory(parent)
+        cleanup.callback(directory.remove)
+        os.chown(directory.path, -1, SERVICE_USER)
+        directory.path.chmod(0o710)
+        sites = Sites(layout, directory.path, cleanup, checkout)
+        await sites.install()
+        if applications:
+            await sites.start_applications()
+        yield sites
+
+
+class Sites:
+    """One cluster in three sites, and the workstation of an operator outside them.
+
+    Attributes:
+        accounts: Those whose passwords the nodes have in files, by user, with their current passwords.
+        down: Nodes and servers that a fault has made unavailable. The workstation does not call such nodes.
+        direct: An application in the first site that bypasses HAProxy, as one with a stale DNS entry does.
+    """
+
+    direct: Application
+
+    def __init__(self, layout: Layout, directory: Path, cleanup: contextlib.AsyncExitStack, checkout: Path) -> None:
+        self.layout = layout
+        self.directory = directory
+        self._distribution = find_distribution(layout.flavor)
+        self._template = find_template(self._distribution)
+        self.credentials = self._template.credentials
+        self.network = cleanup.enter_context(contextlib.closing(Network()))
+        self.ledger = Ledger()
+        self.servers: list[Server] = []
+        self.nodes: list[Node] = []
+        self.proxies: list[Proxy] = []
+        self.accounts: dict[str, Account] = {}
+        self.down: set[Node | Server] = set()
+        self._workstation = self.network.add_host(_WORKSTATION)
+        self._etc = directory / "etc"
+        self._cleanup = cleanup
+        self._checkout = checkout
+        # Applications are closed after the servers and proxies, whose end interrupts commits that wait.
+        self._applications = cleanup.enter_context(contextlib.ExitStack())
+
+    async def install(self) -> None:
+        await self._create_secrets()
+        primary = await self._start_cluster()
+        self._start_nodes(primary, await self._serve_rebuild_hook())
+        await eventually(self.is_monitored, within=_START_S, retry_on=NodeUnavailable, message=self._log_tails)
+        await self.require(f"name set {primary} {CLUSTER}")
+        if self.layout.fleet_policy:
+            await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
+
+    async def start_applications(self) -> None:
+        for site in SITES:
+            host = self.network.add_host(address(site, 2))
+            self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
+            self._cleanup.callback(self.proxies[-1].kill)
+            if self.layout.virtual_ips:
+                self.network.add_to_lan(host)
+        await self._start_proxies()
+        for proxy in self.proxies:
+            self._start_application(proxy.host, LOCAL_PROXY)
+        await eventually(lambda: self.ledger.writes, within=_START_S, message=self._log_tails)
+        self.direct = self._start_application(self.proxies[0].host, self.servers[0].host.address)
+
+    async def command(self, line: str) -> Done:
+        """Run `primacy LINE` on the workstation, as an administrator."""
+        environment = {
+            "PRIMACY_NODES": ",".join(node_address(node.site) for node in self.nodes if node not in self.down),
+            "PRIMACY_CTL_TLS_CERT_FILE": f"{self._etc}/ann.pem",
+            "PRIMACY_CTL_TLS_KEY_FILE": f"{self._etc}/ann.key",
+            "PRIMACY_CTL_TLS_CA_FILE": f"{self._etc}/ca.pem",
+        }
+        return await primacy(
+            *shlex.split(line),
+            environment=environment if self.nodes else {},
+            namespace=self._workstation.namespace,
+            checkout=self._checkout,
+        )
+
+    async def require(self, line: str) -> str:
+        """Repeat a command until it succeeds, for example after an election; return its output."""
+
+        async def attempt() -> Done:
+            result = await self.command(line)
+            assert result.code == 0, result.err or result.out
+            return result
+
+        return (await eventually(attempt, within=45, message=f"primacy {line}")).out
+
+    async def call(self, method: Callable[[Api], Awaitable[_T]]) -> _T:
+        """Return the response of any node, or raise `NodeUnavailable`."""
+        errors = []
+        for node in self.nodes:
+            try:
+                if node not in self.down:
+                    return await method(node.api)
+            except NodeUnavailable as error:
+                errors.append(str(error))
+        raise NodeUnavailable("; ".join(errors))
+
+    async def primary(self) -> Server:
+        """Return the published primary."""
+        endpoint = await eventually(lambda: self.call(Api.primary), within=30, retry_on=NodeUnavailable)
+        return self.server(endpoint)
+
+    def server(self, endpoint: str) -> Server:
+        return {server.endpoint: server for server in self.servers}[endpoint]
+
+    async def is_monitored(self) -> bool:
+        """Return whether all nodes reach all servers and publish the same primary."""
+        for node in self.nodes:
+            if not await node.api.monitored() >= {server.endpoint for server in self.servers}:
+                return False
+        primaries = {await node.api.primary() for node in self.nodes}
+        return len(primaries) == 1 and all(primaries)
+
+    async def add_server(self, spec: InstanceSpec) -> Server:
+        """Start an empty, read-only server without replication."""
+        server_id = _SERVER_IDS[len(self.servers)]
+        host = self.network.add_host(address(spec.data_center, server_id))
+        disk = self._cleanup.enter_context(contextlib.closing(Disk(self.directory / host.address / "disk")))
+        run("cp", "--archive", self._template.data, disk.path / "data")
+        root, certificates = self.credentials.root, self._etc / "mysql"
+        server = Server(
+            spec, self.layout, self._distribution, server_id, host, disk, root, certificates, self._agent_on(host)
+        )
+        self.servers.append(server)
+        self._cleanup.push_async_callback(server.kill)
+        self._cleanup.callback(server.agent.kill)
+        await server.start()
+        if self.layout.privileged_clients:
+            grant = f"GRANT ALL ON *.* TO {self.credentials.app.user}"
+            await server.sql("SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", grant)
+        if not server.mariadb:
+            await server.sql(
+                "SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", *rebuild_grants(self.credentials)
+            )
+        await server.set_read_only()
+        return server
+
+    def _agent_on(self, host: Host) -> Agent:
+        name = f"{self._etc}/agent-{host.address}"
+        settings = {
+            "nodes": [node_address(site) for site in SITES],
+            "tls": {"ca_file": f"{self._etc}/ca.pem", "key_file": f"{name}.key", "cert_file": f"{name}.pem"},
+            "servers": [{"port": PORT, "virtual_ips": VIRTUAL_IPS if self.layout.virtual_ips else ()}],
+        }
+        if self.layout.virtual_ips:
+            self.network.add_to_lan(host)
+        return Agent(self.directory / host.address / "agent", settings, namespace=host.namespace)
+
+    async def run_agents(self, servers: Collection[Server]) -> None:
+        """Run the agents of exactly these servers, and wait until all nodes have their reports."""
+        for server in self.servers:
+            if server not in servers:
+                server.agent.kill()
+            elif not server.agent.running:
+                require_capabilities()
+                if not (self._etc / f"agent-{server.host.address}.pem").exists():
+                    hosts, valid_for = [server.host.address], timedelta(days=1)
+                    Authority(self._etc).issue(f"agent-{server.host.address}", hosts, valid_for, AGENT)
+                server.agent.start()
+
+        async def are_known() -> bool:
+            for node in self.nodes:
+                reports = await node.api.agents()
+                if not all(key in reports and not reports[key].silent for key in map(str, servers)):
+                    return False
+            return True
+
+        if servers:
+            await eventually(
+                are_known,
+                within=30,
+                retry_on=NodeUnavailable,
+                message=lambda: "".join(server.agent.log for server in servers),
+            )
+
+    async def clone(self, server: Server, donor: Server) -> None:
+        """Restore a server from a dump of a donor, and make it the donor's replica."""
+
+        async def attempt() -> bool:
+            await server.restore_dump(donor, tuple(self.accounts.values()))
+            await server.replicate_from(donor, self.accounts[self.credentials.replication.user])
+            return True
+
+        # A fence may end the session.
+        await eventually(attempt, within=30, retry_on=SQL_ERRORS, message=f"restoring {server} from {donor}")
+        server.disk.sync()
+
+    def store_password(self, account: Account) -> None:
+        """Write the password of an account to its file on the nodes."""
+        self.accounts[account.user] = account
+        file = self._etc / account.user
+        file.touch(mode=0o600)
+        file.write_text(account.password)
+
+    def copy_logs(self, name: str) -> Path:
+        """Copy the logs of all servers and nodes to a new temporary directory, and return it."""
+        target = Path(tempfile.mkdtemp(prefix=f"primacy-{name}-"))
+        for log in (*self.directory.glob("*/*.log"), *self.directory.glob("*/*/output.log")):
+            shutil.copy(log, target / "-".join(log.relative_to(self.directory).parts))
+        return target
+
+    async def _start_proxies(self) -> None:
+        tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
+        # The state file is relative to the directory of each proxy.
+        configuration = await self.require(f"routing haproxy {CLUSTER} {tls} --state-file routes")
+        (self._etc / "haproxy.cfg").write_text(configuration)
+        (self._etc / "primacy.lua").write_text(await self.require("routing haproxy-script"))
+        for proxy in self.proxies:
+            proxy.start()
+
+    async def _create_secrets(self) -> None:
+        etc, credentials = self._etc, self.credentials
+        nodes = (f"node {site} --host {node_address(site)}" for site in SITES)
+        servers = " ".join(f"--host {address(site, number)}" for site in SITES for number in _SERVER_IDS)
+        authorities = {
+            etc: (*nodes, "user ann --role admin", "user haproxy --role viewer"),
+            etc / "mysql": (f"node mysql {servers}",),
+        }
+        for directory, certificates in authorities.items():
+            for line in ("init", *certificates):
+                await self.require(f"certs {line} --directory {shlex.quote(str(directory))}")
+        (etc / "haproxy.crt").write_text((etc / "haproxy.pem").read_text() + (etc / "haproxy.key").read_text())
+        for account in (credentials.reader, credentials.management, credentials.replication):
+            self.store_password(account)
+        run("chown", "--recursive", f"0:{SERVICE_USER}", etc)
+        run("chmod", "--recursive", "u=rwX,g=rX,o=", etc)
+
+    async def _start_cluster(self) -> Server:
+        async with asyncio.TaskGroup() as starts:
+            for spec in parse_topology(self.layout.topology):
+                starts.create_task(self.add_server(spec))
+        primary, by_name = self.servers[0], {server.spec.name: server for server in self.servers}
+        await primary.promote()
+        for server in self.servers:
+            if source := server.spec.source or self.layout.co_primary:
+                await server.replicate_from(by_name[source], self.credentials.replication)
+            server.disk.sync()
+        return primary
+
+    async def _serve_rebuild_hook(self) -> dict[str, str]:
+        """Serve the hook for MariaDB on the workstation; return the settings with which nodes call it."""
+        if self.layout.flavor is not Flavor.MARIADB:
+            return {}
+
+        def host_at(endpoint: str) -> DatabaseHost:
+            server = self.server(endpoint)
+            return DatabaseHost(
+                server.disk.path / "data", server.root, server.kill, partial(server.start, "--read-only")
+            )
+
+        with self._workstation.entered():
+            listener = socket.create_server((_WORKSTATION, 0))
+        return {"PRIMACY_RECOVERY_HOOKS": await self._cleanup.enter_async_context(rebuild_hook(listener, host_at))}
+
+    def _start_nodes(self, seed: Server, settings: dict[str, str]) -> None:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(self._etc / "ca.pem")
+        tls.load_cert_chain(self._etc / "ann.pem", self._etc / "ann.key")
+        for site in SITES:
+            environment = node_environment(site, self._etc, self.credentials, seed.endpoint) | settings
+            host = self.network.add_host(node_address(site))
+            node = Node(
+                site, host, self.directory / site, environment, Api(self._workstation, site, tls, self._checkout)
+            )
+            self.nodes.append(node)
+            self._cleanup.callback(node.signal, signal.SIGKILL)
+            self._cleanup.callback(node.api.close)
+            node.start()
+
+    def _start_application(self, host: Host, target: str) -> Application:
+        application = Application(host, target, self.credentials.app, self.ledger)
+        self._applications.callback(application.close)
+        return application
+
+    def _log_tails(self) -> str:
+        logs = self.directory.glob(f"*{SITES[0]}/**/output.log")
+        return "".join(f"\n--- {log}\n{log.read_text()[-800:]}" for log in logs)

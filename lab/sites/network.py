@@ -1,0 +1,186 @@
+"""Hosts as network namespaces, each with a link to one router. Site `dcN` has the addresses 10.N.0.0/16.
+
+The namespaces have no names and no link to the machine's own network. Several labs can therefore use the same
+addresses, and the kernel removes everything when the processes end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import itertools
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from lab.errors import MissingPrerequisite
+from lab.sites import delay_line
+from lab.sites.programs import program, run
+
+SITES: Final = ("dc1", "dc2", "dc3")
+VIRTUAL_IPS: Final = ("192.168.0.100", "fd00::100")
+"""Free addresses in the segment of `add_to_lan`."""
+
+_ROUTER: Final = "10.0.0.1"
+_CLONE_NEWNET: Final = 0x40000000
+_CURRENT: Final = "/proc/thread-self/ns/net"
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)  # `os.setns` needs Python 3.12.
+
+
+def address(site: str, number: int) -> str:
+    """Return the address of a host in a site."""
+    return f"10.{site.removeprefix('dc')}.0.{number}"
+
+
+def subnet(site: str) -> str:
+    """Return the prefix of all addresses of a site."""
+    return f"{address(site, 0)}/16"
+
+
+class Host:
+    """A network namespace with one address. Creating one raises `OSError` without the privilege."""
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        with _restoring_namespace():
+            _check(_LIBC.unshare(_CLONE_NEWNET))
+            self._descriptor = os.open(_CURRENT, os.O_RDONLY)
+        self.namespace = f"/proc/{os.getpid()}/fd/{self._descriptor}"
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        """Put the sockets and processes that this thread creates on the host. The block must not await."""
+        with _restoring_namespace():
+            _check(_LIBC.setns(self._descriptor, _CLONE_NEWNET))
+            yield
+
+    def configure(self, *commands: str) -> None:
+        """Run commands of ip(8) on the host."""
+        ip = program("ip")  # A download needs the machine's network.
+        with self.entered():
+            run(*ip, "-batch", "-", script="\n".join(commands) + "\n")
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+
+
+class Network:
+    """The router and its hosts."""
+
+    def __init__(self) -> None:
+        self._router = Host(_ROUTER)
+        self._hosts: list[Host] = []
+        self._router.configure("link set lo up", f"address add {_ROUTER}/32 dev lo", "link add lan up type bridge")
+        with self._router.entered():
+            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+
+    def add_host(self, address: str) -> Host:
+        """Return a new host that reaches all others."""
+        host, link = Host(address), f"host{len(self._hosts)}"
+        self._hosts.append(host)
+        self._router.configure(
+            f"link add {link} type veth peer name eth0 netns {host.namespace}",
+            f"link set {link} up",
+            f"route add {address}/32 dev {link}",
+        )
+        host.configure(
+            "link set lo up",
+            f"address add {address}/32 dev eth0",
+            "link set eth0 up",
+            f"route add default via {_ROUTER} dev eth0 onlink",
+        )
+        return host
+
+    def add_route(self, prefix: str, host: Host) -> None:
+        """Make a host the router of a subnet."""
+        self._router.configure(f"route add {prefix} via {host.address}")
+        with host.entered():
+            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+
+    def add_to_lan(self, host: Host) -> None:
+        """Give a host a second interface, in one Ethernet segment for all sites; `cut_off` does not affect it."""
+        number = self._hosts.index(host) + 1
+        self._router.configure(
+            f"link add lan{number} type veth peer name eth1 netns {host.namespace}",
+            f"link set lan{number} master lan up",
+        )
+        addresses = (f"address add 192.168.0.{number}/24 dev eth1", f"address add fd00::{number}/64 dev eth1 nodad")
+        host.configure(*addresses, "link set eth1 up")
+
+    @contextlib.contextmanager
+    def blocked(self, address: str, port: int) -> Iterator[None]:
+        """Silently drop the TCP packets of a host that have this port at either end."""
+        selectors = itertools.product(("from", "to"), ("sport", "dport"))
+        rules = [f"priority 50 {side} {address} ipproto tcp {end} {port} blackhole" for side, end in selectors]
+        self._router.configure(*(f"rule add {rule}" for rule in rules))
+        try:
+            yield
+        finally:
+            self._router.configure(*(f"rule delete {rule}" for rule in rules))
+
+    @contextlib.contextmanager
+    def cut_off(self, prefix: str) -> Iterator[None]:
+        """Silently drop all packets between an address or subnet and the rest; traffic within it continues."""
+        priority = 200 if "/" in prefix else 100  # A host that is cut off stays so within a site that is cut off.
+        rules = (
+            f"priority {priority} from {prefix} to {prefix} lookup main",
+            # ARP needs these two. Without it, senders would get "no route to host" instead of silence.
+            f"priority {priority} from {prefix} to {_ROUTER} lookup main",
+            f"priority {priority} from {_ROUTER} to {prefix} lookup main",
+            f"priority {priority + 1} from {prefix} blackhole",
+            f"priority {priority + 2} to {prefix} blackhole",
+        )
+        self._router.configure(*(f"rule add {rule}" for rule in rules))
+        try:
+            yield
+        finally:
+            self._router.configure(*(f"rule delete {rule}" for rule in reversed(rules)))
+
+    @contextlib.contextmanager
+    def delayed(self, round_trip_s: float) -> Iterator[None]:
+        """Delay all packets between two sites by half of this time; packets on their way at the end are lost."""
+        device, table = delay_line.DEVICE, 100
+        rules = [
+            f"priority 300 iif {device} lookup main",
+            *(
+                f"priority 301 from {subnet(sender)} to {subnet(receiver)} lookup {table}"
+                for sender, receiver in itertools.permutations(SITES, 2)
+            ),
+        ]
+        with self._router.entered():
+            command = (sys.executable, "-I", delay_line.__file__, str(round_trip_s / 2))
+            line = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        with line:
+            assert line.stdout is not None
+            if not line.stdout.readline():
+                raise MissingPrerequisite("a delay between sites needs /dev/net/tun")
+            self._router.configure(
+                f"link set {device} up txqueuelen 10000",
+                f"route add default dev {device} table {table}",
+                *(f"rule add {rule}" for rule in rules),
+            )
+            try:
+                yield
+            finally:
+                self._router.configure(*(f"rule delete {rule}" for rule in reversed(rules)))
+
+    def close(self) -> None:
+        for host in (*self._hosts, self._router):
+            host.close()
+
+
+@contextlib.contextmanager
+def _restoring_namespace() -> Iterator[None]:
+    with Path(_CURRENT).open("rb", buffering=0) as original:
+        try:
+            yield
+        finally:
+            _check(_LIBC.setns(original.fileno(), _CLONE_NEWNET))
+
+
+def _check(result: int) -> None:
+    if result != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

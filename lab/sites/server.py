@@ -1,0 +1,288 @@
+"""A database server on its own host and disk, and the SQL with which a DBA administers it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+import os
+import signal
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import pymysql
+from pymysql.cursors import DictCursor
+
+from lab import Account, Flavor, ServerFailed
+from lab.distribution import Distribution
+from lab.eventually import eventually
+from lab.nodes.agent import Agent
+from lab.options import Role, server_options
+from lab.process import ServerProcess
+from lab.sites.disk import Disk
+from lab.sites.network import Host
+from lab.tls import unverified
+from lab.topology import InstanceSpec
+
+PORT: Final = 3306
+SQL_ERRORS: Final = (pymysql.err.MySQLError, OSError)
+
+_RESTART_EXIT: Final = 16
+"""The exit code with which MySQL asks its supervisor for a restart."""
+_A_DAY_MS: Final = 86_400_000
+
+
+class SemiSync(enum.Enum):
+    """How long a primary waits for the acknowledgement of a replica."""
+
+    OFF = enum.auto()
+    DEFAULT_TIMEOUT = enum.auto()
+    NO_TIMEOUT = enum.auto()
+
+
+class OptionFile(enum.Enum):
+    """What a server is after a restart. One file for all roles enables both sides of semi-synchronous replication."""
+
+    PER_ROLE = enum.auto()
+    ALL_READ_ONLY = enum.auto()
+    ALL_WRITABLE = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """A cluster and its clients.
+
+    Attributes:
+        topology: As `parse_topology` reads it, with a site for every server.
+        stock_channels: Heartbeat, timeout and retry interval of replication are the server's defaults, not 1 to 2 s.
+        privileged_clients: The account of the applications has `ALL ON *.*`.
+        co_primary: Replica from which the primary replicates as well; empty = none.
+        fleet_policy: Options of `primacy policy set fleet`; empty = none.
+        virtual_ips: The agents manage `VIRTUAL_IPS`.
+    """
+
+    name: str
+    topology: str = "p@dc1 -> r1@dc2 r2@dc3"
+    flavor: Flavor = Flavor.MYSQL
+    semi_sync: SemiSync = SemiSync.OFF
+    option_file: OptionFile = OptionFile.PER_ROLE
+    stock_channels: bool = False
+    sync_binlog: int = 1
+    privileged_clients: bool = False
+    co_primary: str = ""
+    fleet_policy: str = ""
+    virtual_ips: bool = False
+
+
+def connect(client: Host, address: str, account: Account, timeout_s: float) -> pymysql.Connection[DictCursor]:
+    """Open a connection with TLS and autocommit from a host; blocks."""
+    with client.entered():
+        return pymysql.connect(
+            host=address,
+            port=PORT,
+            user=account.user,
+            password=account.password,
+            autocommit=True,
+            cursorclass=DictCursor,
+            connect_timeout=1,
+            read_timeout=timeout_s,
+            write_timeout=timeout_s,
+            ssl=unverified(),
+        )
+
+
+@dataclass(eq=False, repr=False)
+class Server:
+    """A server, whose agent does not run until it is started.
+
+    Its methods connect from its own host, so they work while it is cut off.
+    """
+
+    spec: InstanceSpec
+    layout: Layout
+    distribution: Distribution
+    server_id: int
+    host: Host
+    disk: Disk
+    root: Account
+    certificates: Path
+    agent: Agent
+    _process: ServerProcess | None = None
+    _supervisor: asyncio.Task[None] | None = None
+
+    def __repr__(self) -> str:
+        return self.endpoint
+
+    @property
+    def endpoint(self) -> str:
+        return f"{self.host.address}:{PORT}"
+
+    @property
+    def site(self) -> str:
+        return self.spec.data_center
+
+    @property
+    def mariadb(self) -> bool:
+        return self.layout.flavor is Flavor.MARIADB
+
+    @property
+    def running(self) -> bool:
+        return self._process is not None and self._process.running
+
+    @property
+    def was_killed_by_agent(self) -> bool:
+        """Whether its agent has killed its last process, which does not end while its disk is frozen."""
+        return self._process is not None and f"process {self._process.pid} was killed" in self.agent.log
+
+    async def start(self, *further_options: str) -> None:
+        """Start it and wait until it responds; raise `ServerFailed` if it ends instead."""
+        log = self.disk.path.with_name("error.log")
+        options = server_options(
+            self.distribution,
+            self._role(),
+            data=self.disk.path / "data",
+            error_log=log,
+            server_id=self.server_id,
+            port=PORT,
+            report_port=PORT,
+        )
+        options = ("--defaults-file=/dev/null", *options[1:])  # `--no-defaults` also ignores what was persisted.
+        command = ("env", f"MYSQLD_PARENT_PID={os.getpid()}", *self.distribution.program, *options, *further_options)
+
+        def spawn() -> ServerProcess:
+            with self.host.entered():
+                self._process = ServerProcess(command, directory=log.parent)
+            return self._process
+
+        async def supervise(child: ServerProcess) -> None:
+            while (code := child.exit_code) in (None, _RESTART_EXIT):
+                child = spawn() if code else child
+                await asyncio.sleep(0.1)
+
+        process = spawn()
+        self._supervisor = asyncio.create_task(supervise(process))
+
+        async def responds() -> bool:
+            if not process.running:
+                raise ServerFailed(self.endpoint, "ended while starting", log)
+            return bool(await self.sql("SELECT 1"))
+
+        await eventually(responds, within=90, retry_on=SQL_ERRORS, message=f"{self} starts")
+
+    def signal(self, number: signal.Signals) -> None:
+        if self._process is not None:
+            self._process.signal(number)
+
+    async def kill(self, *, after_s: float = 0) -> None:
+        """Send SIGKILL unless it ends by itself within `after_s`, and wait for its end."""
+        if self._supervisor is not None:
+            self._supervisor.cancel()
+        if (process := self._process) is not None:
+            with contextlib.suppress(AssertionError):
+                await eventually(lambda: not process.running, within=after_s)
+            process.signal(signal.SIGKILL)
+            await asyncio.to_thread(process.wait, 30)
+
+    async def sql(self, *statements: str, timeout_s: float = 15) -> list[dict[str, Any]]:
+        """Run statements as root in one session; return the rows of the last one."""
+
+        def run() -> list[dict[str, Any]]:
+            with connect(self.host, self.host.address, self.root, timeout_s) as connection:
+                return self._execute(connection, statements)
+
+        return await asyncio.to_thread(run)
+
+    @contextlib.asynccontextmanager
+    async def session(self, *statements: str, account: Account | None = None) -> AsyncIterator[None]:
+        """Run statements and keep their session, with its locks, until the end of the block."""
+        with await asyncio.to_thread(connect, self.host, self.host.address, account or self.root, 15) as connection:
+            await asyncio.to_thread(self._execute, connection, statements)
+            yield
+
+    async def variable(self, name: str) -> str:
+        return str((await self.sql(f"SELECT @@GLOBAL.{name} AS value"))[0]["value"])
+
+    async def rows(self) -> frozenset[int]:
+        """Return the ids in the table of the applications."""
+        (row,) = await self.sql(
+            "SET SESSION group_concat_max_len = 1 << 26", "SELECT GROUP_CONCAT(id) AS ids FROM app.writes", timeout_s=3
+        )
+        return frozenset(map(int, row["ids"].split(",")) if row["ids"] else ())
+
+    async def replicate_from(self, source: Server, account: Account) -> None:
+        """Start replication by GTID, with TLS."""
+        options = [
+            f"HOST='{source.host.address}'",
+            f"USER='{account.user}'",
+            f"PASSWORD='{account.password}'",
+            "SSL=1",
+            f"DELAY={self.spec.delay_s}",
+            "USE_GTID=slave_pos" if self.mariadb else "AUTO_POSITION=1",
+            *(() if self.layout.stock_channels else ("HEARTBEAT_PERIOD=1", "CONNECT_RETRY=1")),
+            *(() if self.layout.stock_channels or self.mariadb else ("RETRY_COUNT=86400",)),
+        ]
+        subject, prefix = ("MASTER", "MASTER") if self.mariadb else ("REPLICATION SOURCE", "SOURCE")
+        await self.sql(f"CHANGE {subject} TO {', '.join(f'{prefix}_{option}' for option in options)}", "START REPLICA")
+
+    async def set_read_only(self) -> None:
+        await self.sql(f"SET GLOBAL {'read_only' if self.mariadb else 'super_read_only'} = ON")
+
+    async def promote(self) -> None:
+        """Remove its replication and make it writable."""
+        unfence = ("SET GLOBAL tx_read_only = OFF",) if self.mariadb else ()
+        await self.sql("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF", *unfence)
+
+    async def restore_dump(self, donor: Server, accounts: tuple[Account, ...]) -> None:
+        """Replace its rows, GTIDs and the passwords of `accounts` with those of a donor; its binary log is empty."""
+        names = {"gtid_purged": "gtid_executed"}
+        if self.mariadb:
+            names = {"gtid_binlog_state": "gtid_binlog_state", "gtid_slave_pos": "gtid_binlog_pos"}
+        async with donor.session("FLUSH TABLES WITH READ LOCK"):
+            rows = await donor.rows()
+            positions = [f"SET GLOBAL {name} = '{await donor.variable(origin)}'" for name, origin in names.items()]
+        await self.sql(
+            "STOP REPLICA",
+            "RESET REPLICA ALL",
+            "SET GLOBAL read_only = ON",
+            "SET GLOBAL tx_read_only = OFF" if self.mariadb else "SET GLOBAL super_read_only = OFF",
+            f"SET GLOBAL rpl_semi_sync_{'master' if self.mariadb else 'source'}_enabled = OFF",
+            "SET SESSION TRANSACTION READ WRITE",
+            "SET SESSION sql_log_bin = 0",
+            "TRUNCATE TABLE app.writes",
+            *([f"INSERT INTO app.writes (id) VALUES {','.join(f'({row})' for row in rows)}"] if rows else ()),
+            *(f"ALTER USER {account.user} IDENTIFIED BY '{account.password}'" for account in accounts),
+            "RESET MASTER" if self.mariadb else "RESET BINARY LOGS AND GTIDS",
+            *positions,
+        )
+        await self.set_read_only()
+
+    def _execute(self, connection: pymysql.Connection[DictCursor], statements: tuple[str, ...]) -> list[dict[str, Any]]:
+        with connection.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(self.distribution.worded(statement))
+            return list(cursor.fetchall())
+
+    def _role(self) -> Role:
+        layout = self.layout
+        source, replica = ("master", "slave") if self.mariadb else ("source", "replica")
+        replica_file = layout.option_file is OptionFile.PER_ROLE and self.spec.source is not None
+        semi_sync = layout.semi_sync is not SemiSync.OFF
+        options = [
+            f"--bind-address={'*' if layout.virtual_ips else self.host.address}",
+            f"--report-host={self.host.address}",
+            f"--ssl-ca={self.certificates}/ca.pem",
+            f"--ssl-cert={self.certificates}/mysql.pem",
+            f"--ssl-key={self.certificates}/mysql.key",
+            f"--sync-binlog={layout.sync_binlog}",
+            f"--rpl-semi-sync-{source}-enabled={int(semi_sync and not replica_file)}",
+            f"--rpl-semi-sync-{replica}-enabled={int(semi_sync)}",
+        ]
+        if layout.semi_sync is SemiSync.NO_TIMEOUT:
+            options.append(f"--rpl-semi-sync-{source}-timeout={_A_DAY_MS}")
+            options.append(f"--rpl-semi-sync-{source}-wait-point=AFTER_SYNC")
+        if not layout.stock_channels:
+            options.append(f"--{replica}-net-timeout=2")
+        read_only = replica_file or layout.option_file is OptionFile.ALL_READ_ONLY
+        return Role(replica=read_only, semi_sync=True, extra=tuple(options))
