@@ -235,9 +235,11 @@ class DiscoveryApp:
             raise InstanceUnknown(str(key))
         self._poller.forget(key)
 
-    def acknowledge_rewind(self, key: InstanceKey) -> None:
+    def acknowledge_setback(self, key: InstanceKey) -> None:
         """Clear the record that the position of a server went backwards, or raise `InstanceUnknown`."""
-        self._publisher.publish(self._topology.clear_rewind(self.instance(key).key, self._clock.utc_now()), urgent=True)
+        self._publisher.publish(
+            self._topology.clear_setback(self.instance(key).key, self._clock.utc_now()), urgent=True
+        )
 
     def forget_cluster(self, cluster: str) -> list[InstanceKey]:
         """Forget all instances of a cluster (id or exact alias); return them.

@@ -113,11 +113,11 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         self._app.forget(key_from_request(request.instance, "instance"))
         return pb.ForgetResponse()
 
-    async def AcknowledgeRewind(
-        self, request: pb.AcknowledgeRewindRequest, context: Context
-    ) -> pb.AcknowledgeRewindResponse:
-        self._app.acknowledge_rewind(fields_from_request(request, "instance")["instance"])
-        return pb.AcknowledgeRewindResponse()
+    async def AcknowledgeSetback(
+        self, request: pb.AcknowledgeSetbackRequest, context: Context
+    ) -> pb.AcknowledgeSetbackResponse:
+        self._app.acknowledge_setback(fields_from_request(request, "instance")["instance"])
+        return pb.AcknowledgeSetbackResponse()
 
     async def ForgetCluster(self, request: pb.ForgetClusterRequest, context: Context) -> pb.ForgetClusterResponse:
         """Forget all instances of a cluster."""

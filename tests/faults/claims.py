@@ -36,7 +36,7 @@ class Violation(enum.StrEnum):
     # Only the simulator knows enough to judge these.
     SECOND_WRITER_ENABLED = enum.auto()
     UNFENCED_WRITER = enum.auto()
-    REWOUND_WRITER = enum.auto()
+    SET_BACK_WRITER = enum.auto()
     AVOIDABLE_LOSS = enum.auto()
     COPY_DISCARDS_WRITES = enum.auto()
     FOREIGN_CHANGE = enum.auto()

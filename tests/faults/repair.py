@@ -71,9 +71,9 @@ async def restore(sites: Sites, checker: Checker) -> bool:
     if findings := await sites.call(Api.findings):
         await sites.require("acknowledge --all --reason repaired")
     for finding in findings:
-        if finding.kind == analysis_pb2.FINDING_KIND_PRIMARY_REWOUND:  # Its remedy, once the data is equal again.
-            checker.outcome.note(f"operator: acknowledges the rewind of {finding.instance}")
-            await sites.require(f"acknowledge --rewind {finding.instance} --reason repaired")
+        if finding.kind == analysis_pb2.FINDING_KIND_PRIMARY_SET_BACK:  # Its remedy, once the data is equal again.
+            checker.outcome.note(f"operator: acknowledges the setback of {finding.instance}")
+            await sites.require(f"acknowledge --setback {finding.instance} --reason repaired")
     for replica in broken:  # It may have been forked; its dump has ended that.
         await sites.command(f"acknowledge --same-data {replica} --reason restored")
     since = time.time()

@@ -25,7 +25,7 @@ from tests.simulation.scenario import Family, Scenario
 
 _WATCH: Final = "_mutation_watch"
 """The global name under which a watched function finds the `Watch`."""
-_MUTABLE: Final = ("Run", "Setbacks", "Decision")
+_MUTABLE: Final = ("Run", "Decision")
 """The parameters that functions of a core change."""
 _BLOCKS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.If, ast.For, ast.While, ast.With, ast.match_case)
 _EFFECTS: Final = (ast.Await, ast.Yield, ast.YieldFrom, ast.NamedExpr)

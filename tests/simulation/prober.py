@@ -9,7 +9,7 @@ from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
 
-from services.discovery.core import rewinds
+from services.discovery.core import setbacks
 from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.observe import observe, server_uuid
@@ -136,8 +136,8 @@ class _Reader:
         return self._last
 
     def _with_state_at_start(self, server: Server, restarted: Instance) -> Instance:
-        sizes = rows.log_sizes(server) if rewinds.needs_log_sizes(self._last, restarted) else ()
-        restarted = altered(restarted, truncated_log_end=rewinds.truncated_log_end(self._last, sizes))
-        file = re.search(r"binlog\.\d+", rewinds.select_log_head(restarted))
+        sizes = rows.log_sizes(server) if setbacks.needs_log_sizes(self._last, restarted) else ()
+        restarted = altered(restarted, truncated_log_end=setbacks.truncated_log_end(self._last, sizes))
+        file = re.search(r"binlog\.\d+", setbacks.select_log_head(restarted))
         head = rows.log_head(server, file[0]) if file else ()
-        return altered(restarted, restart_gtid_set=rewinds.gtids_at_start(restarted, head))
+        return altered(restarted, restart_gtid_set=setbacks.gtids_at_start(restarted, head))

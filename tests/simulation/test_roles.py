@@ -438,7 +438,7 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
     await wait(fleet, 6)
     assert roles(fleet) == {"p": "primary", "r1": "diverged", "r2": "replica"}
 
-    await run(fleet, f"acknowledge --rewind {p.key} --reason stays")
+    await run(fleet, f"acknowledge --setback {p.key} --reason stays")
     await wait(fleet, 3)
     await run(fleet, f"resume {p.key}")
     await restart_nodes(fleet)
@@ -452,7 +452,7 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
     assert_whole(fleet, [p])
 
 
-@case(READ_ONLY, Row.SILENT_AT_REWIND)
+@case(READ_ONLY, Row.SILENT_AT_SETBACK)
 async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await run(fleet, f"replication stop {r1.key}")
@@ -467,7 +467,7 @@ async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Flee
     await wait(fleet, 6)
     await run(fleet, f"replication start {r1.key}")
     r2.start()
-    await run(fleet, f"acknowledge --rewind {p.key} --reason lost")
+    await run(fleet, f"acknowledge --setback {p.key} --reason lost")
     await wait(fleet, 6)
     assert roles(fleet) == {"p": "primary", "r1": "replica", "r2": "diverged"}
 

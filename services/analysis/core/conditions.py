@@ -36,7 +36,7 @@ _MOST_FURTHER_CAUSES: Final = 10
 _NEVER_ACCEPTED: Final = frozenset(
     {
         NoticeKind.TRANSACTIONS_LOST,
-        NoticeKind.PRIMARY_REWOUND,
+        NoticeKind.PRIMARY_SET_BACK,
         NoticeKind.SEVERAL_PRIMARIES,
         NoticeKind.UNPUBLISHED_WRITER,
     }

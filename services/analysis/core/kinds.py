@@ -200,7 +200,7 @@ class NoticeKind(enum.Enum):
 
     NO_WRITABLE_PRIMARY = "no server accepts writes"
     TRANSACTIONS_LOST = "the primary lacks transactions that a client may rely on"
-    PRIMARY_REWOUND = "the position of a primary went backwards"
+    PRIMARY_SET_BACK = "the position of a primary went backwards"
     SEVERAL_PRIMARIES = "several servers accept writes"
     UNPUBLISHED_WRITER = "a server other than the published primary accepts writes"
     SERVER_DOWN = "a server does not respond"

@@ -267,8 +267,8 @@ async def acknowledge(
     everything: Annotated[
         bool, typer.Option("--all", help="All recoveries; this also releases the brake on automatic recoveries.")
     ] = False,
-    rewind: Annotated[
-        bool, typer.Option("--rewind", help="Instead of recoveries, the finding primary-rewound of HOST:PORT.")
+    setback: Annotated[
+        bool, typer.Option("--setback", help="Instead of recoveries, the finding primary-set-back of HOST:PORT.")
     ] = False,
     same_data: Annotated[
         bool, typer.Option("--same-data", help="You have compared or restored the forked member at HOST:PORT.")
@@ -287,12 +287,12 @@ async def acknowledge(
         declaration = (
             await session.suite.leader(CLUSTERS.call(lambda stub: stub.ConfirmData, confirmation))
         ).declaration
-        await _acknowledge_rewind(session, target, request.owner, reason)
+        await _acknowledge_setback(session, target, request.owner, reason)
         session.show(lambda: [line(effect) for effect in declaration.effects], declaration)
         return
-    if rewind:
-        await _acknowledge_rewind(session, target, request.owner, reason)
-        session.show(lambda: [line("The rewind of ", strong(target), " was acknowledged.")], {"acknowledged": target})
+    if setback:
+        await _acknowledge_setback(session, target, request.owner, reason)
+        session.show(lambda: [line("The setback of ", strong(target), " was acknowledged.")], {"acknowledged": target})
         return
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
@@ -307,10 +307,10 @@ async def acknowledge(
 _ACKNOWLEDGED: Final = {0: "No recovery was left to acknowledge.", 1: "One recovery was acknowledged."}
 
 
-async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, reason: str) -> None:
+async def _acknowledge_setback(session: CommandSession, server: str, owner: str, reason: str) -> None:
     """Clear the finding on every node: each has its own record."""
-    request = discovery_pb2.AcknowledgeRewindRequest(instance=parse_endpoint(server), owner=owner, reason=reason)
-    call = DISCOVERY.call(lambda stub: stub.AcknowledgeRewind, request, passed_on=False)
+    request = discovery_pb2.AcknowledgeSetbackRequest(instance=parse_endpoint(server), owner=owner, reason=reason)
+    call = DISCOVERY.call(lambda stub: stub.AcknowledgeSetback, request, passed_on=False)
     for answer in await session.suite.every(call, await known_nodes(session.suite)):
         if answer.error is not None:
             raise CtlError(f"not acknowledged on {answer.node}: {answer.error}", answer.error.exit_code)

@@ -72,7 +72,7 @@ _OWN_DERIVED: Final = (
     "suspicion",
     "grey",
     "channels_left_over",
-    "rewind",
+    "setback",
     "unread_endpoints",
 )
 """Fields that no server reports: they are derived from all servers or come from consensus."""

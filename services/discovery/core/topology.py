@@ -41,10 +41,10 @@ from services.discovery.core.model import (
 from services.discovery.core.naming import LookupResult, Names, Naming, leads_elsewhere
 from services.discovery.core.observe import with_membership
 from services.discovery.core.replication_graph import Graph, LeftOverChannels, edges
-from services.discovery.core.rewinds import may_have_rewound, rewind_of
+from services.discovery.core.setbacks import may_be_set_back, setback_of
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry, scopes_of
-from services.shared.topology.instance import Instance, Rewind, UnreadEndpoint
+from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
@@ -82,7 +82,7 @@ class Topology:
         self._suspicions: dict[InstanceKey, Suspicion] = {}
         self._trends: dict[InstanceKey, LatencyTrend] = {}
         self._writes: dict[InstanceKey, GreyState] = {}
-        self._rewinds: dict[InstanceKey, Rewind | None] = {}
+        self._setbacks: dict[InstanceKey, Setback | None] = {}
         self._unread: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
         self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
         self._left_over = LeftOverChannels(self._graph, self._published)
@@ -126,9 +126,9 @@ class Topology:
         slow = result.latency > self._limits.slow
         gaps = (*result.gaps, *self._annotations.gaps(key))
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
-        if may_have_rewound(old, result.outcome):
+        if may_be_set_back(old, result.outcome):
             primary = old.co_primary or self._is_primary(old)
-            self._rewinds[key] = rewind_of(old, result.outcome, self.replicas(key), now, primary=primary)
+            self._setbacks[key] = setback_of(old, result.outcome, self.replicas(key), now, primary=primary)
             return self._update(result.outcome, now, reading)
         known = self._as_recent(old)
         if same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading):
@@ -142,12 +142,12 @@ class Topology:
                 return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))
         return self._update(result.outcome, now, reading)
 
-    def clear_rewind(self, key: InstanceKey, now: datetime) -> Delta:
-        self._rewinds[key] = None
+    def clear_setback(self, key: InstanceKey, now: datetime) -> Delta:
+        self._setbacks[key] = None
         return self._publish((key,), now)
 
     def _is_primary(self, instance: Instance) -> bool:
-        """Return whether an instance is a primary, so that the loss of its transactions is a rewind.
+        """Return whether an instance is a primary, so that the loss of its transactions is a setback.
 
         A lone server without a role may be about to get a copy instead. While the recorded primary has a source, the
         record may be behind a switchover, so a member that writes without a source counts too.
@@ -278,7 +278,7 @@ class Topology:
         self._suspicions.pop(key, None)
         self._trends.pop(key, None)
         self._writes.pop(key, None)
-        self._rewinds.pop(key, None)
+        self._setbacks.pop(key, None)
         self._unread.pop(key, None)
         self._peers.pop(key, None)
         self._read.pop(key, None)
@@ -348,7 +348,7 @@ class Topology:
             known = self.instances[old]
             self._membership.enter(key, known.cluster_id)
             self._annotations.remember(altered(known, key=key, data_center=self.classification(old).data_center or ""))
-            self.instances[key] = Instance(key, first_seen_time=known.first_seen_time, rewind=known.rewind)
+            self.instances[key] = Instance(key, first_seen_time=known.first_seen_time, setback=known.setback)
 
     def has_replicas(self, key: InstanceKey) -> bool:
         """Return whether any known instance replicates from an endpoint."""
@@ -518,7 +518,7 @@ class Topology:
         errant = self._comparison.errant(instance, published, co_primary=co_primary)
         role = self._membership.role(instance)
         if role is Role.COPYING:  # Its data is replaced. If that fails, the record still has the fork.
-            self._rewinds[instance.key] = None
+            self._setbacks[instance.key] = None
         derived = altered(
             instance,
             reading=reading or instance.reading,
@@ -533,7 +533,7 @@ class Topology:
             other_cluster_ids=self._membership.other_clusters(instance),
             other_endpoints=other_endpoints,
             addresses=self.names.addresses(instance.key.host) or instance.addresses,
-            rewind=self._rewinds.get(instance.key, published.rewind),
+            setback=self._setbacks.get(instance.key, published.setback),
             unread_endpoints=self._unread.get(instance.key, published.unread_endpoints),
             shares_uuid=(reading or instance.reading).last_check_valid and self._others_valid(instance),
             moved=self.endpoints.is_left(instance.key),

@@ -15,7 +15,7 @@ from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
-from services.discovery.core.rewinds import (
+from services.discovery.core.setbacks import (
     gtids_at_start,
     needs_log_sizes,
     select_log_head,

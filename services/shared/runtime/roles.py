@@ -57,7 +57,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.discovery.v1.DiscoveryService": {
         _V: "GetInstance ListInstances GetCluster ListClusters Resolve ListHistory Inspect "
         "GetDiscoveryStatus GetTopology WatchTopology ListNames",
-        _O: "Discover DiscoverMany Refresh Forget ForgetCluster AcknowledgeRewind ClearNames",
+        _O: "Discover DiscoverMany Refresh Forget ForgetCluster AcknowledgeSetback ClearNames",
     },
     "primacy.analysis.v1.AnalysisService": {
         _V: "ListFindings WatchFindings ListChanges Explain Preflight",

@@ -87,7 +87,7 @@ class UnreadEndpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Rewind:
+class Setback:
     """Transactions that a server had, and lacked later. The fields are those of `topology.proto`."""
 
     detect_time: datetime
@@ -156,7 +156,7 @@ class Instance(Value, frozen=True):
     """When it was last seen to commit a client's write although it is read-only; None = it does not do so now."""
     restart_gtid_set: str | None = None
     truncated_log_end: BinlogPosition | None = None
-    rewind: Rewind | None = None
+    setback: Setback | None = None
     unread_endpoints: tuple[UnreadEndpoint, ...] = ()
     shares_uuid: bool = False
     moved: bool = False

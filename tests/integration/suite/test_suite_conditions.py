@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 SETTINGS = {
     "PRIMACY_DISCOVERY_POLL": "1s",
     "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s",
-    "PRIMACY_DISCOVERY_STORE_DELAY": "20ms",  # The node is killed right after it has found the rewind.
+    "PRIMACY_DISCOVERY_STORE_DELAY": "20ms",  # The node is killed right after it has found the setback.
 }
 DEAD_SEED = "127.0.0.1:1"
 
@@ -42,19 +42,21 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
         await assert_conditions(node, set())
 
         await return_from_snapshot(node, fleet, tmp_path / "snapshot")
-        await assert_conditions(node, {"primary-rewound", "durability-reduced"})
-        (rewound,) = (finding for finding in await node.findings() if finding.kind == pb.FINDING_KIND_PRIMARY_REWOUND)
-        assert parse_gtid_set(flavor, rewound.gtid_set).count() == 3
+        await assert_conditions(node, {"primary-set-back", "durability-reduced"})
+        (set_back,) = (finding for finding in await node.findings() if finding.kind == pb.FINDING_KIND_PRIMARY_SET_BACK)
+        assert parse_gtid_set(flavor, set_back.gtid_set).count() == 3
         preflight = await primacy("preflight", fleet["p"].endpoint, "--nodes", str(node.node))
-        assert (preflight.code, f"primary-rewound: {rewound.description}" in preflight.out) == (5, True), preflight
+        assert (preflight.code, f"primary-set-back: {set_back.description}" in preflight.out) == (5, True), preflight
 
         node.kill()
         node.start()
         await assert_conditions(
-            node, {"primary-rewound", "durability-reduced", "server-down", "no-evidence"}, within=90
+            node, {"primary-set-back", "durability-reduced", "server-down", "no-evidence"}, within=90
         )
         await forget(node, DEAD_SEED)
-        done = await primacy("acknowledge", "--rewind", fleet["p"].endpoint, "--reason=same", "--nodes", str(node.node))
+        done = await primacy(
+            "acknowledge", "--setback", fleet["p"].endpoint, "--reason=same", "--nodes", str(node.node)
+        )
         assert done.code == 0, done
         await assert_conditions(node, {"durability-reduced", "errant-transactions"})
         for replica in fleet.replicas:

@@ -175,7 +175,7 @@ class Checker:
         cluster = self.cluster_of(server)
         if self._switches_primary(command, server):
             self.orders.before_switch_of_primary(closes=command.values["value"] == "on")
-        keeps_primary = {"acknowledge": "rewind", "adopt": "accept_loss"}.get(command.name)
+        keeps_primary = {"acknowledge": "setback", "adopt": "accept_loss"}.get(command.name)
         if keeps_primary is not None and command.values[keeps_primary] and server is cluster.published:
             cluster.accept(cluster.writes.keys() - server.data.rows)
         elif command.name in ("relocate", "replication reset", "replication stop", "read-only"):

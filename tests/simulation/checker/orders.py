@@ -103,7 +103,7 @@ class Orders:
             given = {name: command.values.get(name) for name in (entry.name for entry in fields(Policy))}
             changes = {name: value for name, value in given.items() if value not in (None, (), [])}
             self.policies.append(replace(self.policies[-1], **changes))
-        elif command.name == "acknowledge" and not command.values["rewind"]:
+        elif command.name == "acknowledge" and not command.values["setback"]:
             self.acknowledged_s = self.world.now_s
         elif command.name == "cancel":
             self.cancelled_s = self.world.now_s
@@ -124,7 +124,7 @@ class Orders:
             self.world.loop.call_later(_SPREAD_S, self.brakes.pop, 0)
         elif command.name == "upstream accept":
             self.has_accepted_import |= is_done
-        elif command.name == "acknowledge" and is_done and not command.values["rewind"]:
+        elif command.name == "acknowledge" and is_done and not command.values["setback"]:
             self.surely_acknowledged_s = self.acknowledged_s
         elif switch := _switch_of(command):
             key, is_on = switch

@@ -78,7 +78,7 @@ class Writers:
             truth.tally.violate(Violation.NOT_SETTLED, f"{server} is still not fenced after {_ON_REPLICA_S:g} s")
         if lacking_count:
             evidence = f"{server} acknowledges writes without {lacking_count} earlier ones that other members have"
-            truth.tally.violate(Violation.REWOUND_WRITER, evidence)
+            truth.tally.violate(Violation.SET_BACK_WRITER, evidence)
         else:
             violation = Violation.TWO_WRITERS if self.is_writing(cluster.rightful) else Violation.UNFENCED_WRITER
             truth.tally.violate(violation, f"{server} acknowledges writes, although {cluster.rightful} has replaced it")

@@ -262,9 +262,9 @@ class Data:
         del self.history[kept:], self.logged_s[kept:]
         self.rows -= {transaction.row for transaction in lost}
         self.binlog_state = newest_by_writer(self.history)
-        rewound = {transaction.domain for transaction in lost if transaction.server_id != server_id}
-        foreign = (entry for entry in self.history if entry.server_id != server_id and entry.domain in rewound)
-        unchanged = (last for domain, last in self.replicated.items() if domain not in rewound)
+        set_back = {transaction.domain for transaction in lost if transaction.server_id != server_id}
+        foreign = (entry for entry in self.history if entry.server_id != server_id and entry.domain in set_back)
+        unchanged = (last for domain, last in self.replicated.items() if domain not in set_back)
         self.replicated = position_after((*unchanged, *foreign))
 
     def lose_channel_changes(self, since_s: float, synced_s: float) -> None:

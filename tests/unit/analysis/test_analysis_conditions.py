@@ -11,7 +11,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.shared.topology.channel import BinlogPosition
-from services.shared.topology.instance import Downtime, Instance, Rewind, UnreadEndpoint
+from services.shared.topology.instance import Downtime, Instance, Setback, UnreadEndpoint
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
     CommitWait,
@@ -162,8 +162,8 @@ def test_downtime_accepts_only_the_outage_of_its_server(analyst: Analyst) -> Non
         "replicating": "replica-not-receiving pending",
         "consistent": "no-evidence accepted",
     }
-    rewound = replace(a_primary(), rewind=Rewind(START), downtime=DOWNTIME)
-    assert untrue(analyst, 2, rewound, a_replica(3)) == {"consistent": "primary-rewound pending"}
+    set_back = replace(a_primary(), setback=Setback(START), downtime=DOWNTIME)
+    assert untrue(analyst, 2, set_back, a_replica(3)) == {"consistent": "primary-set-back pending"}
 
 
 def test_forgotten_cluster_is_sent_without_conditions(analyst: Analyst) -> None:

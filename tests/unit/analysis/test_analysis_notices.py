@@ -18,7 +18,7 @@ from services.recovery.core.cluster.advice import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
 from services.shared.topology.codes import code_for
-from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Rewind, UnreadEndpoint
+from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, Reading, ReadingGap
 from services.shared.topology.role import Role
@@ -118,7 +118,7 @@ CASES = [
     pytest.param(
         (replace(REPORTS, unread_endpoints=(UnreadEndpoint(NOWHERE, excluded=True),)), R1), {}, id="excluded-replica"
     ),
-    pytest.param((replace(P, rewind=Rewind(START)), R1), {A.PRIMARY_REWOUND: ["db0"]}, id="rewound"),
+    pytest.param((replace(P, setback=Setback(START)), R1), {A.PRIMARY_SET_BACK: ["db0"]}, id="set back"),
     pytest.param((waits(source_status=False), R1), {A.DURABILITY_REDUCED: ["db0"]}, id="fallen-back"),
     pytest.param((P, R1, R2), {}, id="healthy"),
     pytest.param((P, replace(R1, read_only=False), R2), {A.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),

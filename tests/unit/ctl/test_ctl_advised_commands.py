@@ -36,7 +36,7 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
     **{
         request: [request(SERVER), request(InstanceKey("::1", 3306))]
         for request in (
-            advised.recover, advised.switchover, advised.rejoin, advised.acknowledge_rewind, advised.export_errant,
+            advised.recover, advised.switchover, advised.rejoin, advised.acknowledge_setback, advised.export_errant,
             advised.stop_waiting_for_replicas, advised.adopt, advised.split, advised.forget, advised.undrain,
             advised.delete_server_key, discovery_of,
         )

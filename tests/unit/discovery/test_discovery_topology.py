@@ -443,15 +443,15 @@ def running(server: Instance, at_s: float, uptime_s: float, file: int, count: in
         pytest.param(running(P, 60, 160, 1, 1), "2-10", id="reset"),
     ],
 )
-def test_rewind_of_a_primary_is_recorded(after: Instance, lost: str | None) -> None:
+def test_setback_of_a_primary_is_recorded(after: Instance, lost: str | None) -> None:
     topology = topology_of(running(P, 0, 100, 2, 10), running(R1, 0, 100, 2, 10))
     topology.apply(result(after, at_s=60))
-    rewind = topology.instances[after.key].rewind
-    assert (None if rewind is None else rewind.gtid_set.partition(":")[2]) == lost
-    topology.clear_rewind(after.key, at(61))
-    assert topology.instances[after.key].rewind is None
+    setback = topology.instances[after.key].setback
+    assert (None if setback is None else setback.gtid_set.partition(":")[2]) == lost
+    topology.clear_setback(after.key, at(61))
+    assert topology.instances[after.key].setback is None
     topology.apply(result(after, at_s=62))
-    assert topology.instances[after.key].rewind is None
+    assert topology.instances[after.key].setback is None
 
 
 @pytest.mark.parametrize(("own", "imported", "is_reused"), [(7, 9, False), (8, 5, True)])
@@ -462,21 +462,21 @@ def test_transactions_that_are_imported_again_are_not_reused(own: int, imported:
     topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=gtids(10, 9)), R1)
     after = replace(running(P, 60, 5, 3, own), executed_gtid_set=gtids(own, imported), restart_gtid_set=gtids(7, 5))
     topology.apply(result(after, at_s=60))
-    rewind = topology.instances[P.key].rewind
-    assert (rewind and rewind.reused) is is_reused
+    setback = topology.instances[P.key].setback
+    assert (setback and setback.reused) is is_reused
 
 
-def test_rewind_without_gtids_shows_as_a_shorter_file() -> None:
+def test_setback_without_gtids_shows_as_a_shorter_file() -> None:
     topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=""), R1)
     end = BinlogPosition("binlog.000002", 7)
     topology.apply(result(replace(running(P, 60, 5, 3, 12), executed_gtid_set="", truncated_log_end=end), at_s=60))
-    assert topology.instances[P.key].rewind is not None
+    assert topology.instances[P.key].setback is not None
 
 
-def test_lone_server_that_gets_a_copy_has_not_rewound() -> None:
+def test_lone_server_that_gets_a_copy_was_not_set_back() -> None:
     topology = topology_of(running(P, 0, 100, 2, 10))
     topology.apply(result(replace(running(P, 60, 5, 1, 12), executed_gtid_set=f"{uuid('donor')}:1-9"), at_s=60))
-    assert topology.instances[P.key].rewind is None
+    assert topology.instances[P.key].setback is None
 
 
 def test_detached_replica_beside_a_pair_of_co_primaries_is_not_the_primary() -> None:

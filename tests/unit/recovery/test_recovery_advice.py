@@ -27,7 +27,7 @@ from services.shared.advice.advice import (
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.topology.channel import ThreadState, Upstream, UpstreamState
-from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
 from tests.support.recovery.fleet import FakeFleet
@@ -202,16 +202,16 @@ def test_refused_login_is_repaired_before_the_restart() -> None:
 
 def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> None:
     closed = replace(UP, read_only=True, super_read_only=True)
-    rewound = replace(closed, executed_gtid_set=gtids(90), rewind=Rewind(NOW, f"{uuid(1)}:91-100"))
+    set_back = replace(closed, executed_gtid_set=gtids(90), setback=Setback(NOW, f"{uuid(1)}:91-100"))
 
     assert steps(advice("no-writable-primary", closed, A, about="p")) == ["read-only p off"]
-    for code in ("no-writable-primary", "primary-rewound"):
-        assert steps(advice(code, rewound, A, about="p")) == ["failover p"]
+    for code in ("no-writable-primary", "primary-set-back"):
+        assert steps(advice(code, set_back, A, about="p")) == ["failover p"]
 
 
-def test_rewound_server_that_is_not_the_primary_is_saved_and_rebuilt() -> None:
-    rewound = replace(DETACHED, rewind=Rewind(NOW, f"{uuid(1)}:5-9"))
-    assert steps(advice("primary-rewound", UP, rewound, role=Role.FENCED)) == [ByHand, "rebuild a"]
+def test_set_back_server_that_is_not_the_primary_is_saved_and_rebuilt() -> None:
+    set_back = replace(DETACHED, setback=Setback(NOW, f"{uuid(1)}:5-9"))
+    assert steps(advice("primary-set-back", UP, set_back, role=Role.FENCED)) == [ByHand, "rebuild a"]
 
 
 def test_commits_that_wait_name_the_replica_that_is_down() -> None:

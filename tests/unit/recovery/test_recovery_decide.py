@@ -21,7 +21,7 @@ from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
     GroupMemberRole,
@@ -150,7 +150,7 @@ PROCEDURES = {
         (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
     ),
     "primary uses lost GTIDs again": (
-        (replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED), replica("a")), Role.REPLICA,
+        (replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED), replica("a")), Role.REPLICA,
         (Row.WRITES_WITHOUT_DATA, FENCE, "p"),
     ),
     "replica was read after the primary": ((replace(UP, **RESTARTED), replica("a", 101, **ON)), Role.REPLICA, None),
@@ -232,9 +232,9 @@ def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
     assert not decided(gone, DETACHED, ORPHAN, role=Role.DEPOSED).waits
 
 
-def test_rewound_primary_is_not_confirmed_while_no_replica_responds() -> None:
-    rewound = replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
-    decision = decided(rewound, replace(A, reading=UNREADABLE))
+def test_set_back_primary_is_not_confirmed_while_no_replica_responds() -> None:
+    set_back = replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
+    decision = decided(set_back, replace(A, reading=UNREADABLE))
     assert started(decision) == (Row.WRITES_WITHOUT_DATA, FENCE, "p")
     assert [(note.endpoint, note.process, note.forked) for note in decision.notes] == [(P, PROCESS, True)]
 
@@ -256,13 +256,13 @@ def test_fork_outlasts_replication_and_reaches_the_replicas_below() -> None:
 
 
 def test_server_that_has_reused_gtids_does_not_rejoin() -> None:
-    rewind = Rewind(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS + 60)
-    decision = decided(UP, replace(DETACHED, rewind=rewind, **RESTARTED), role=Role.FENCED)
+    setback = Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS + 60)
+    decision = decided(UP, replace(DETACHED, setback=setback, **RESTARTED), role=Role.FENCED)
     assert (forks(decision), decision.procedure) == ({"a": (Role.DIVERGED, True)}, None)
 
 
 def test_forked_primary_that_stays_passes_the_fork_to_all_others() -> None:
-    settled = replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS))
+    settled = replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS))
     assert not decided(settled, A, B).notes
     decision = decided(settled, A, replace(B, reading=UNREADABLE), record=with_forks(record_of(UP, A, B), UP))
     assert forks(decision) == {"p": (Role.PRIMARY, False), "a": (Role.DIVERGED, True), "b": (Role.DIVERGED, True)}
@@ -508,12 +508,12 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, A), {"record": recorded(p={"forked": True})}, Row.FORK_STAYS, {"p": Role.PRIMARY, "a": Role.DIVERGED},
     ),
     "forked primary stays beside a replica that never had what it has lost": (
-        (replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:101", process=PROCESS)), replica("a")),
+        (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), replica("a")),
         {"record": recorded(p={"forked": True})}, Row.FORK_ACCEPTED, {"p": Role.PRIMARY},
     ),
     "silent while the primary returns without its tail": (
-        (replace(READ_ONLY, rewind=Rewind(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
-        {}, Row.SILENT_AT_REWIND, {"a": Role.DIVERGED},
+        (replace(READ_ONLY, setback=Setback(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
+        {}, Row.SILENT_AT_SETBACK, {"a": Role.DIVERGED},
     ),
     "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip

@@ -170,9 +170,9 @@ def test_waiting_commits_in_the_position_of_mariadb_are_no_loss(uptime: timedelt
 
 @pytest.mark.parametrize("all_back", [True, False])
 def test_power_cut_ends_with_a_primary_when_every_copy_was_read(all_back: bool) -> None:
-    rewound = primary(reading=READ, read_only=True, semi_sync=OFF, settings=ServerSettings(sync_binlog=0))
+    set_back = primary(reading=READ, read_only=True, semi_sync=OFF, settings=ServerSettings(sync_binlog=0))
     replicas = live("a", received=105), live("b", reading=READ if all_back else UNREADABLE)
-    plan = planned(rewound, *replicas, cluster=in_force("a", "b"))
+    plan = planned(set_back, *replicas, cluster=in_force("a", "b"))
     assert any(step.kind is StepKind.PROMOTE for step in plan.steps) is all_back
     assert plan.loss.state is LossState.UNKNOWN
 

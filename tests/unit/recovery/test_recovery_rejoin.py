@@ -18,7 +18,7 @@ from services.shared.topology.channel import (
     ThreadState,
     Upstream,
 )
-from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
 from tests.support.recovery.topologies import (
@@ -142,12 +142,12 @@ def test_replica_that_cannot_connect_does_not_release_the_commits_of_a_donor() -
 
 
 def test_no_rebuild_while_equal_gtids_may_hide_other_rows() -> None:
-    rewound = present(rewind=Rewind(NOW, gtids(9, of=9), reused=True))
-    assert "a second time" in clone(former(), rewound).refusal_reason
+    set_back = present(setback=Setback(NOW, gtids(9, of=9), reused=True))
+    assert "a second time" in clone(former(), set_back).refusal_reason
 
 
 def test_forked_replica_is_no_donor() -> None:
-    forked = sibling(rewind=Rewind(NOW, gtids(9, of=9), reused=True))
+    forked = sibling(setback=Setback(NOW, gtids(9, of=9), reused=True))
     assert steps(clone(former(103), present(), forked))[0] == "inventory n"
 
 

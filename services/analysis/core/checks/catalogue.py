@@ -32,7 +32,7 @@ _N: Final = NoticeKind
 _CHECKED: Final[Mapping[NoticeKind, Problem]] = {
     _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=outages.no_writer).breaks("there is no working primary to replace"),
     _N.TRANSACTIONS_LOST: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
-    _N.PRIMARY_REWOUND: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.rewound_primaries).breaks(
+    _N.PRIMARY_SET_BACK: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.set_back_primaries).breaks(
         "the promoted replica may have other rows"
     ),
     _N.SEVERAL_PRIMARIES: replace(_DAMAGE, contradicts=Claim.WRITABLE, check=outages.several_primaries).breaks(

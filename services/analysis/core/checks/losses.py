@@ -117,21 +117,21 @@ def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: s
     return Seen(former, f"{description}: {_shown(text)}", advice, text)
 
 
-def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
+def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
     """Yield each server whose position went backwards while it was the primary, or that has written after that.
 
     The present primary comes first and alone: other servers may have the only copy of what it has lost.
     """
     primary = view.recorded_primary
-    for server in (primary,) if primary is not None and primary.rewind is not None else view.in_order():
-        if (rewind := server.rewind) is None or (rewind.of_replica and not rewind.reused):
+    for server in (primary,) if primary is not None and primary.setback is not None else view.in_order():
+        if (setback := server.setback) is None or (setback.of_replica and not setback.reused):
             continue
         text = "its position went backwards, as after a restore"
-        text += f": it lost {_shown(rewind.gtid_set)}" if rewind.gtid_set else ""
-        may_differ = rewind.reused or not rewind.gtid_set
+        text += f": it lost {_shown(setback.gtid_set)}" if setback.gtid_set else ""
+        may_differ = setback.reused or not setback.gtid_set
         text += "; replicas may have other rows at the same position" if may_differ else ""
         compare = by_hand("do not just start replication: compare the data, and back up the servers that differ")
-        yield Seen(server.key, text, compare if may_differ else NO_ADVICE, rewind.gtid_set)
+        yield Seen(server.key, text, compare if may_differ else NO_ADVICE, setback.gtid_set)
 
 
 def _shown(text: str) -> str:
@@ -155,15 +155,15 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
             )
             advice = reset.when(f"those under server id {instance.server_id} in its binary log have changed no data")
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", advice)
-        elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_rewind(instance, view):
+        elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_setback(instance, view):
             text = "it has the role `diverged`: its rows may differ from those of the primary, whatever its GTIDs are"
             yield Seen(instance.key, text)
 
 
-def _is_explained_by_rewind(server: Instance, view: ClusterView) -> bool:
+def _is_explained_by_setback(server: Instance, view: ClusterView) -> bool:
     return any(
         seen.instance == server.key or view.at(seen.instance) is view.recorded_primary
-        for seen in rewound_primaries(view)
+        for seen in set_back_primaries(view)
     )
 
 

@@ -147,7 +147,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
         return f"the primary {first.key} replicates from {first.sources[0]}", NO_ADVICE
     if first.sources:
         return f"every server of the cluster is a replica, also {first.key}", NO_ADVICE
-    if first.rewind is not None:
+    if first.setback is not None:
         return f"{first.key} is read-only, and its position went backwards", NO_ADVICE
     may_lack = first is not view.primary or any(_may_have_more(server, first) for server in view.in_order())
     if may_lack and view.cluster.epoch:

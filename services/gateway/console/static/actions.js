@@ -364,11 +364,11 @@ export const cancel = (id, title) =>
     run: ({ reason }) => call('RecoveryService/CancelRecovery', { recovery_id: id, reason, owner: operator() }),
   });
 
-export function acknowledgeRewind(name) {
+export function acknowledgeSetback(name) {
   return begin({
-    title: `Acknowledge the rewind of ${name}`,
+    title: `Acknowledge the setback of ${name}`,
     text: 'Compare the data first: positions no longer show which servers have other rows.',
     verb: 'Acknowledge',
-    run: ({ reason }) => call('DiscoveryService/AcknowledgeRewind', { instance: name, owner: operator(), reason }),
+    run: ({ reason }) => call('DiscoveryService/AcknowledgeSetback', { instance: name, owner: operator(), reason }),
   });
 }

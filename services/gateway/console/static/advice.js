@@ -19,7 +19,7 @@ const change = (method, label, more) => (request) => {
 /** By the name of a method, a function from its request to the label and the action of its button. Others have none. */
 const BUTTONS = {
   Acknowledge: (request) => [request.recovery_id ? 'Acknowledge the recovery' : 'Acknowledge the recoveries', () => actions.acknowledge(request)],
-  AcknowledgeRewind: onServer('Acknowledge the rewind of', actions.acknowledgeRewind),
+  AcknowledgeSetback: onServer('Acknowledge the setback of', actions.acknowledgeSetback),
   StartFailover: ({ cluster, standby }) => [standby ? `Fail over to ${standby}` : 'Fail over', () => actions.failover(cluster, aliasOf(cluster), undefined, standby)],
   StartSwitchover: ({ cluster }) => ['Switch over', () => actions.switchover(cluster, aliasOf(cluster))],
   StartRecovery: onServer('Recover', actions.recover),

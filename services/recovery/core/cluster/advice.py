@@ -87,8 +87,8 @@ def _decides(wait: Wait, problem: Problem) -> bool:
     """Return whether a problem ends with a wait. A request gets past the gates that hold back an automatic repair."""
     if problem.code in _OF_WRITERS and wait.is_alarm:
         return True
-    if wait.server != problem.server or (problem.code == "primary-rewound" and not wait.is_alarm):
-        return False  # A rewind outlasts the repair of its server.
+    if wait.server != problem.server or (problem.code == "primary-set-back" and not wait.is_alarm):
+        return False  # A setback outlasts the repair of its server.
     is_same_problem = code_for(wait.blocked.orchestrator_code) == problem.code and problem.code not in AUTHORS
     is_unreported = wait.action is None or wait.row is Row.ADOPT or (wait.is_alarm and not wait.action.is_reported)
     return is_same_problem or is_unreported
@@ -241,7 +241,7 @@ def _of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInpu
     source = known.cluster.snapshot.at(channel.source)
     if channel.replicating:  # It skips the transactions that it has lost.
         return rehearsed.attachment(known, replica.key)
-    if source is not None and source.rewind is not None and (channel.io_errno or channel.sql_errno):
+    if source is not None and source.setback is not None and (channel.io_errno or channel.sql_errno):
         return by_hand(f"do not start it: the position of {source.key} went backwards, so their rows may differ")
     if source is not None and _is_useless_source(source, replica, channel, known):
         return rehearsed.attachment(known, replica.key)
@@ -339,8 +339,8 @@ def _of_lost(problem: Problem, former: Instance, known: DecisionInput) -> Advice
     return rehearsed.rebuild(known, former.key).after(export) | acceptance
 
 
-def _of_rewind(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
-    acknowledge = advised.acknowledge_rewind(server.key)
+def _of_setback(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
+    acknowledge = advised.acknowledge_setback(server.key)
     if known.cluster.role_of(server.key) not in (None, Role.PRIMARY) and not server.allows_anonymous:
         return rehearsed.rebuild(known, server.key)
     if problem.manual:
@@ -418,7 +418,7 @@ AUTHORS: Final[Mapping[str, Callable[[Problem, Instance, DecisionInput], Advice]
     "gtid-incomplete": _of_incomplete_gtids,
     "errant-transactions": _of_errant,
     "transactions-lost": _of_lost,
-    "primary-rewound": _of_rewind,
+    "primary-set-back": _of_setback,
     "upstream-not-accepted": _of_unaccepted_upstream,
     "upstream-not-running": _of_stopped_upstream,
 }

@@ -8,7 +8,7 @@ from typing import Final
 from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.servers.positions import executed, parsed, without
 from services.shared.mysql.gtid import GtidSet
-from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
 
@@ -50,27 +50,27 @@ def classify(
         case ProcessMatch.UNKNOWN:
             return State.UNCONFIRMED
         case ProcessMatch.OTHER:
-            has_lost_data = new_rewind(record, reading) is not None or lost_of_record(record, reading)
+            has_lost_data = new_setback(record, reading) is not None or lost_of_record(record, reading)
             return State.LOST_DATA if has_lost_data else State.RESTARTED
 
 
-def new_rewind(record: MemberRecord | None, server: Instance) -> Rewind | None:
+def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
     """Return how a server was set back, unless the record has confirmed it since."""
-    rewind = server.rewind
-    if rewind is None or record is None:
-        return rewind
-    if rewind.process == server.process:  # A clock that was set back makes a new process look older.
-        return None if match_process(server, record.process) is ProcessMatch.SAME else rewind
-    return None if 0 < rewind.process <= record.process else rewind
+    setback = server.setback
+    if setback is None or record is None:
+        return setback
+    if setback.process == server.process:  # A clock that was set back makes a new process look older.
+        return None if match_process(server, record.process) is ProcessMatch.SAME else setback
+    return None if 0 < setback.process <= record.process else setback
 
 
 def is_forked(record: MemberRecord | None, server: Instance | None) -> bool:
-    """Return whether the GTIDs of a server may name other rows than elsewhere: by the record, or by a new rewind."""
+    """Return whether the GTIDs of a server may name other rows than elsewhere: by the record, or by a new setback."""
     if record is not None and record.forked:
         return True
-    if server is None or server.allows_anonymous or (rewind := new_rewind(record, server)) is None:
+    if server is None or server.allows_anonymous or (setback := new_setback(record, server)) is None:
         return False
-    return rewind.reused or (server.takes_writes and not rewind.of_replica)  # Clients write between two readings.
+    return setback.reused or (server.takes_writes and not setback.of_replica)  # Clients write between two readings.
 
 
 def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:

@@ -6,7 +6,7 @@ The first line of each docstring explains the condition in `docs/concepts/roles.
 from __future__ import annotations
 
 from services.recovery.core.cluster import evidence
-from services.recovery.core.cluster.classify import State, lost_of_record, new_rewind
+from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
@@ -89,7 +89,7 @@ def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
     primary = known.primary
     if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
         return False
-    is_set_back = new_rewind(primary.record, primary.reading) is not None
+    is_set_back = new_setback(primary.record, primary.reading) is not None
     policy = known.cluster.policy
     may_reopen = policy.mode is Mode.ACT and policy.reopen_restarted_primary and not known.cluster.is_paused(known.now)
     stays = is_set_back and (may_reopen or is_ready(primary, known))
@@ -375,4 +375,4 @@ def has_outdated_record(primary: Member, _: DecisionInput) -> bool:
     """The record says that it is owed writes, or names transactions that a reset of its binary log has removed."""
     reading = primary.reading
     assert reading is not None
-    return primary.record.owes_writes or (reading.rewind is not None and bool(lost_of_record(primary.record, reading)))
+    return primary.record.owes_writes or (reading.setback is not None and bool(lost_of_record(primary.record, reading)))

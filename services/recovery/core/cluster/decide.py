@@ -77,7 +77,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.FORKED, OTHERS, ANY, [it.is_forked], do.mark_forked),
     Rule(Row.FORK_RECEIVED, OTHERS, RESPONDS, [it.has_forked_source], do.mark_forked),
     Rule(Row.FORK_STAYS, OTHERS, ANY, [it.primary_stays_forked, it.may_have_lost_ones], do.mark_forked),
-    Rule(Row.SILENT_AT_REWIND, OTHERS, SILENT, [it.primary_stays_set_back], do.mark_forked),
+    Rule(Row.SILENT_AT_SETBACK, OTHERS, SILENT, [it.primary_stays_set_back], do.mark_forked),
     Rule(Row.PRIMARY_FORKED, PRIMARY, RESTARTED, [it.is_newly_forked], do.mark_forked),
     Rule(Row.FORK_ACCEPTED, PRIMARY, SAME, [it.primary_stays_forked], do.accept_fork),
     Rule(Row.WRITER_BY_DESIGN, OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),

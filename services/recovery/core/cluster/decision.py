@@ -35,7 +35,7 @@ class Row(enum.Enum):
     FORKED = enum.auto()
     FORK_RECEIVED = enum.auto()
     FORK_STAYS = enum.auto()
-    SILENT_AT_REWIND = enum.auto()
+    SILENT_AT_SETBACK = enum.auto()
     PRIMARY_FORKED = enum.auto()
     FORK_ACCEPTED = enum.auto()
     WRITER_BY_DESIGN = enum.auto()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.classify import State, lost_of_record, new_rewind
+from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
 from services.recovery.core.cluster.decision import DecisionInput
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.model.finding import Finding
@@ -87,8 +87,8 @@ def lost_in_restart(known: DecisionInput) -> str:
     primary, reading = known.primary, known.primary.reading
     if reading is None or reading.group is not None:
         return ""
-    rewind = new_rewind(primary.record, reading)
-    rewound = parsed(reading.flavor, rewind.gtid_set) if rewind else None
+    setback = new_setback(primary.record, reading)
+    set_back = parsed(reading.flavor, setback.gtid_set) if setback else None
     behind = abandoned(known.situation(primary.key), reading)
     for holder in (member for member in known.cluster.responding if not member.is_forked):
         assert holder.reading is not None
@@ -99,7 +99,7 @@ def lost_in_restart(known: DecisionInput) -> str:
         evidence = (
             behind.get(holder.key) if is_comparable else None,
             still_lacking(holder, known),
-            _common(rewound, has) if is_cut_off else None,
+            _common(set_back, has) if is_cut_off else None,
         )
         if lost := next(filter(None, evidence), None):
             return f"{holder.key} has {lost}, which {primary.key} lacks"
@@ -111,9 +111,9 @@ def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
     primary, reading = known.primary, known.primary.reading
     if reading is None or holder.reading is None:
         return None
-    rewind = new_rewind(primary.record, reading)
-    rewound = parsed(reading.flavor, rewind.gtid_set) if rewind else None
-    not_reused = rewound and without(rewound, executed(reading))
+    setback = new_setback(primary.record, reading)
+    set_back = parsed(reading.flavor, setback.gtid_set) if setback else None
+    not_reused = set_back and without(set_back, executed(reading))
     has = received(holder.reading, primary.key)
     return _common(lost_of_record(primary.record, reading), has) or _common(not_reused, has)
 
@@ -121,9 +121,9 @@ def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
 def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
     """Return whether a member that is cut off from the primary has none of the GTIDs that the primary has lost."""
     primary, reading = known.primary.reading, member.reading
-    if primary is None or primary.rewind is None or reading is None or _is_fed(reading, primary):
+    if primary is None or primary.setback is None or reading is None or _is_fed(reading, primary):
         return False
-    lost, has = parsed(primary.flavor, primary.rewind.gtid_set), received(reading, primary.key)
+    lost, has = parsed(primary.flavor, primary.setback.gtid_set), received(reading, primary.key)
     return bool(lost) and has is not None and type(has) is type(lost) and not _common(lost, has)
 
 
@@ -160,7 +160,7 @@ def _is_fed(replica: Instance, primary: Instance) -> bool:
     process writes a new file, so the position of such a thread is in another one.
     """
     written, read = primary.binlog_position, received_position(replica, primary.key)
-    is_stale = primary.rewind is not None and written is not None and read is not None and read.file != written.file
+    is_stale = primary.setback is not None and written is not None and read is not None and read.file != written.file
     return is_receiving(replica, primary.key) and not is_stale
 
 

@@ -186,7 +186,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     effect = "copies it again" if role is Role.COPYING else "exports what the primary lacks, and replaces its data"
     advice = Advice.of(advised.rebuild(key).that(effect))
     # No export finds rows whose GTIDs the primary has, too.
-    needs_backup = role is not Role.COPYING and (known.cluster.is_forked(server) or server.rewind is not None)
+    needs_backup = role is not Role.COPYING and (known.cluster.is_forked(server) or server.setback is not None)
     if needs_backup:
         advice = Advice.of(advised.rebuild(key).that("replaces its data", gives_up="the rows that differ"))
 
@@ -247,8 +247,8 @@ def _preparations(
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
     if server.key in primary.sources:
         yield advised.reset_replication(primary.key).that("ends the pair", gives_up=_CHANNEL)
-    if known.cluster.is_forked(primary) and primary.rewind is not None:
-        yield advised.acknowledge_rewind(primary.key)
+    if known.cluster.is_forked(primary) and primary.setback is not None:
+        yield advised.acknowledge_setback(primary.key)
     for source in server.sources:
         if why_only_copy(server, source, [primary]):
             yield RunSql(server.key, salvage(server, source), "apply its relay log")

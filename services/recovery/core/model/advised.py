@@ -55,9 +55,9 @@ def acknowledge_all() -> Request:
     return Request.of(_RECOVERY + "Acknowledge", {"all": True}, "acknowledge", "--all", *_WHY)
 
 
-def acknowledge_rewind(server: InstanceKey) -> Request:
-    method = "primacy.discovery.v1.DiscoveryService/AcknowledgeRewind"
-    return Request.of(method, {"instance": server}, "acknowledge", "--rewind", server, *_WHY)
+def acknowledge_setback(server: InstanceKey) -> Request:
+    method = "primacy.discovery.v1.DiscoveryService/AcknowledgeSetback"
+    return Request.of(method, {"instance": server}, "acknowledge", "--setback", server, *_WHY)
 
 
 def export_errant(server: InstanceKey) -> Request:

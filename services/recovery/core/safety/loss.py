@@ -225,7 +225,7 @@ def _why_unproven(situation: Situation, successor: Instance) -> str:
         may_have_crashed = (
             situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)
         )
-        if may_have_crashed or primary.rewind is not None or abandoned(situation, primary):
+        if may_have_crashed or primary.setback is not None or abandoned(situation, primary):
             return f"{primary.key} may have lost its last transactions in a crash, and some may be on no replica"
     elif not situation.primary_has_ended and timeout < NO_FALLBACK:
         return (

@@ -19,7 +19,7 @@ from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import applied_position, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
 from services.shared.topology.channel import BinlogPosition
-from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import has_restarted
 from services.shared.topology.server import Flavor
 
@@ -73,53 +73,53 @@ def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
     return None if logged is None else ",".join(filter(None, (logged, unlogged)))
 
 
-def may_have_rewound(old: Instance, new: Instance) -> bool:
-    """Return whether `rewind_of` can find anything; this is cheap enough for every probe."""
-    return old.rewind is not None or _log_went_back(old, new) or has_restarted(old, new)
+def may_be_set_back(old: Instance, new: Instance) -> bool:
+    """Return whether `setback_of` can find anything; this is cheap enough for every probe."""
+    return old.setback is not None or _log_went_back(old, new) or has_restarted(old, new)
 
 
-def rewind_of(
+def setback_of(
     old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
-) -> Rewind | None:
-    """Return `Instance.rewind` for a new reading; `primary`: the server was the primary of its cluster until now."""
+) -> Setback | None:
+    """Return `Instance.setback` for a new reading; `primary`: the server was the primary of its cluster until now."""
     if old.server_uuid != new.server_uuid or new.group is not None:
         return None
     replicas = list(replicas)
     is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     try:
-        rewind = _newest(old, new, replicas, now, primary=primary)
-        if rewind is None or rewind.reused:
-            return rewind
-        if _has_written(new, rewind.gtid_set):
-            return replace(rewind, reused=True)
-        lacks_some = bool(difference(new.flavor, rewind.gtid_set, new.executed_gtid_set))
-        if rewind.of_replica:
-            return rewind if lacks_some and not new.read_only else None
+        setback = _newest(old, new, replicas, now, primary=primary)
+        if setback is None or setback.reused:
+            return setback
+        if _has_written(new, setback.gtid_set):
+            return replace(setback, reused=True)
+        lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
+        if setback.of_replica:
+            return setback if lacks_some and not new.read_only else None
         # A power cut can restore the channel of a primary, which then writes and replicates at once.
-        may_have_written = primary and (not new.read_only or (old.rewind is not None and not old.read_only))
+        may_have_written = primary and (not new.read_only or (old.setback is not None and not old.read_only))
         if new.replicating and not is_in_circle and not may_have_written:
             return None  # It receives the original transactions from its successor.
         if new.read_only and not primary and has_restarted(old, new) and old.read_only:
-            return rewind if lacks_some else None  # It was restored by hand.
-        return replace(rewind, reused=_has_skipped(new, rewind.gtid_set))
+            return setback if lacks_some else None  # It was restored by hand.
+        return replace(setback, reused=_has_skipped(new, setback.gtid_set))
     except GtidFormatError:
-        return old.rewind
+        return old.setback
 
 
 def _newest(
     old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
-) -> Rewind | None:
-    """Return the known rewind of a server, extended by one that lies between the two readings."""
-    known, is_new_process = old.rewind, has_restarted(old, new)
+) -> Setback | None:
+    """Return the known setback of a server, extended by one that lies between the two readings."""
+    known, is_new_process = old.setback, has_restarted(old, new)
     if primary:
-        found = _detect(old, new, replicas, now) if known is None or is_new_process else None
+        detected = _detect(old, new, replicas, now) if known is None or is_new_process else None
     else:
-        found = _detect(old, new, replicas, now) if old.role is not None and is_new_process else None
-        found = replace(found, of_replica=True) if found is not None and found.gtid_set else None
-    if known is None or found is None:
-        return known or found
-    lost = difference(new.flavor, ",".join(filter(None, (known.gtid_set, found.gtid_set))))
-    return replace(known, gtid_set=lost, process=found.process, of_replica=known.of_replica and found.of_replica)
+        detected = _detect(old, new, replicas, now) if old.role is not None and is_new_process else None
+        detected = replace(detected, of_replica=True) if detected is not None and detected.gtid_set else None
+    if known is None or detected is None:
+        return known or detected
+    lost = difference(new.flavor, ",".join(filter(None, (known.gtid_set, detected.gtid_set))))
+    return replace(known, gtid_set=lost, process=detected.process, of_replica=known.of_replica and detected.of_replica)
 
 
 def _has_written(server: Instance, lost: str) -> bool:
@@ -145,10 +145,10 @@ def _has_skipped(server: Instance, lost: str) -> bool:
     return any(domain in own or (settings and domain == settings.gtid_domain_id) for domain in passed.domains())
 
 
-def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Rewind | None:
+def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Setback | None:
     if not old.executed_gtid_set:
         is_truncated = has_restarted(old, new) and new.truncated_log_end is not None
-        return Rewind(now, process=new.process) if is_truncated or _log_went_back(old, new) else None
+        return Setback(now, process=new.process) if is_truncated or _log_went_back(old, new) else None
     had, kept = [old.executed_gtid_set], new.executed_gtid_set
     if has_restarted(old, new) and new.restart_gtid_set is not None and (file_start := _log_start(new)):
         kept = new.restart_gtid_set
@@ -160,7 +160,7 @@ def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: dat
             if channel.source == new.key and channel.read_position and file_start.follows(channel.read_position)
         ]
     lost = difference(new.flavor, ",".join(filter(None, had)), kept)
-    return Rewind(now, lost, process=new.process) if lost or _reopened_log(old, new) else None
+    return Setback(now, lost, process=new.process) if lost or _reopened_log(old, new) else None
 
 
 def _log_went_back(old: Instance, new: Instance) -> bool:
