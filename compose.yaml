@@ -51,21 +51,21 @@ x-nodes:
 x-services:
   - &consensus
     command: ["python", "-m", "services.consensus"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "health", "127.0.0.1:14054"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14054"]}
   - &discovery
     command: ["python", "-m", "services.discovery"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "health", "127.0.0.1:14051"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14051"]}
     secrets: [reader_password]
   - &analysis
     command: ["python", "-m", "services.analysis"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "health", "127.0.0.1:14052"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14052"]}
   - &recovery
     command: ["python", "-m", "services.recovery"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "health", "127.0.0.1:14053"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14053"]}
     secrets: [mysql_password]
   - &gateway
     command: ["python", "-m", "services.gateway"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "health", "127.0.0.1:14056"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14056"]}
 
 services:
   # docker compose exec cli primacy status

@@ -85,6 +85,7 @@ nav:
       - concepts/benchmarks.md
   - Reference:
       - reference/commands.md
+      - reference/json.md
       - reference/settings.md
       - reference/accounts.md
       - reference/api.md

@@ -56,7 +56,7 @@ _CALL_S: Final = 20.0
 _SUCCESSOR_WITHIN_S: Final = 60.0
 _CENTER: Final = 2
 _CENTER_WITHIN_S: Final = 60.0
-_COMMANDS: Final = (("status",), ("topology",), ("findings",))
+_COMMANDS: Final = (("status",), ("topology",), ("status", "--full"))
 
 
 @dataclass

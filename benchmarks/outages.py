@@ -140,7 +140,7 @@ async def _run(sites: Sites, case: Case, clients: dict[str, Host], figures: Figu
     await _await(sites, lambda: _is_ready(sites, case))
     primary = await sites.primary()
     if not await sites.nodes[SITES.index(primary.site)].api.leads():
-        await sites.require(f"consensus transfer {primary.site}")
+        await sites.require(f"node transfer {primary.site}")
         await _await(sites, lambda: _is_ready(sites, case))
     with contextlib.ExitStack() as undo:
         application = undo.enter_context(contextlib.closing(_Application(sites, clients[primary.site])))

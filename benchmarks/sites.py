@@ -241,7 +241,7 @@ async def _await(sites: Sites, condition: Callable[[], object]) -> None:
     except AssertionError:
         progress(f"logs: {sites.copy_logs(BENCH)}")
         newest, *_ = await sites.call(Api.recoveries)
-        for line in ("status", f"topology {CLUSTER}", "findings", "blockers", f"recoveries {newest.recovery_id}"):
+        for line in ("status --full", f"topology {CLUSTER}", f"history {newest.recovery_id}"):
             progress((await sites.command(line)).out)
         raise
 

@@ -57,10 +57,10 @@ async def _run(lab: Lab, directory: Path, flavor: Flavor) -> dict[str, float]:
         await start_import(p, source)
 
         async def is_found() -> bool:
-            return "legacy: found" in await operator.run("members {p}")
+            return "legacy: found" in await operator.run("topology {p}")
 
         await eventually(is_found, within=60, message=suite.logs)
-        await operator.run("upstream accept {p}")
+        await operator.run("cluster upstream accept {p}")
         with (
             Writer([source], first_id=_IDS_PER_WRITER, pause_s=_PAUSE_S) as imported,
             Writer([p, a], pause_s=_PAUSE_S) as own,

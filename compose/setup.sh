@@ -7,10 +7,10 @@ retry() {
 }
 
 if [ ! -e configured ]; then
-  retry primacy name set mysql1:3306 staging
+  retry primacy cluster name set mysql1:3306 staging
   # primacy makes a restarted primary writable only if it has published that server before.
-  until primacy primaries | grep -q :3306; do
-    primacy read-only mysql1:3306 off --reason "first start" || true
+  until primacy cluster primaries | grep -q :3306; do
+    primacy server read-only mysql1:3306 off --reason "first start" || true
     sleep 2
   done
   # With the default of an hour, the second failover of a trial would wait for `primacy acknowledge`.

@@ -80,7 +80,7 @@ async def _configure(narrator: Narrator, fleet: Fleet, nodes: Sequence[NodeAddre
     narrator.stage(f"Setting strict durability for the cluster {_CLUSTER}")
     async with Suite(nodes, _CALL_TIMEOUT_S) as suite:
         await settled(suite, len(fleet))
-        await run_command(nodes, "name", "set", fleet.primary.endpoint, _CLUSTER)
+        await run_command(nodes, "cluster", "name", "set", fleet.primary.endpoint, _CLUSTER)
         await run_command(nodes, "policy", "set", "fleet", *POLICY)
         narrator.say(await healthy(suite, fleet))
 
@@ -98,7 +98,7 @@ def _print_instructions(narrator: Narrator, fleet: Fleet, nodes: Sequence[NodeAd
     narrator.show([line(), line("In another terminal:")])
     narrator.say(strong(f"  export PATH={Path(sys.executable).parent}:$PATH PRIMACY_NODES={nodes[0]}"))
     narrator.say(strong("  primacy status"), "    whether the cluster is healthy, and what a failover would do")
-    narrator.say(strong("  primacy blockers"), "  why no recovery starts")
+    narrator.say(strong("  primacy status --full"), "  why no recovery starts")
     narrator.show([line(), line(f"An application writes to the writable server, {fleet.primary.name}. Type here:")])
     narrator.show(columns([(strong(f"  {verb} {fleet.primary.name}"), effect) for verb, effect in _COMMANDS.items()]))
     narrator.show([line()])

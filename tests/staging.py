@@ -202,7 +202,7 @@ async def _check(staging: Staging) -> None:
         await staging.follow(8)
         await staging.check_routes(engine)
     await staging.check_health()
-    print(staging.primacy("recoveries"), end="")
+    print(staging.primacy("history"), end="")
     await staging.follow(9)
 
 

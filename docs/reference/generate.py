@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-import typer
-
 from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_grants
 from docs.reference.benchmarks import benchmarks_page
 from docs.reference.decision import ROLES_PAGE, with_current_decision
+from docs.reference.json_shapes import json_page
 from docs.reference.wrap import GENERATED_MARK
-from services.ctl.app import app
+from services.ctl.app import load_commands, overview
 from services.ctl.configuration import KINDS, SETTINGS, default_of
+from services.ctl.failure import EXIT_CODES
 from services.shared.runtime.configuration import service_of, setting_keys
 from services.shared.runtime.contract import contract_comments, public_files
 from services.shared.runtime.roles import REQUIRED
@@ -71,19 +71,17 @@ def commands_page() -> str:
     """Return the page of all commands."""
     lines = [
         "# Commands\n",
-        "`primacy COMMAND --help` prints the same. Every command has `--output json`.\n",
-        f"{app.info.epilog}\n",
-        *_commands(typer.main.get_command(app), "primacy"),
+        f"```\n{overview()}```\n",
+        "`primacy COMMAND --help` prints the same as this page, and `primacy --install-completion` sets up the shell.",
+        "[JSON output](json.md) has what each command prints with `--output json`.\n",
+        f"{EXIT_CODES}\n",
+        *(line for words, command in load_commands() for line in _command(command, " ".join(("primacy", *words)))),
     ]
     return GENERATED_MARK + "\n".join(lines)
 
 
-def _commands(command: Any, path: str) -> Iterator[str]:
+def _command(command: Any, path: str) -> Iterator[str]:
     if hasattr(command, "commands"):
-        for name, each in command.commands.items():
-            yield from _commands(each, f"{path} {name}")
-        return
-    if command.hidden:
         return
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     options = [each for each in command.params if each.param_type_name == "option" and not each.hidden]
@@ -156,6 +154,7 @@ def _events(file: Path) -> Iterator[tuple[str, str, tuple[str, ...]]]:
 PAGES: Final[dict[str, Callable[[], str]]] = {
     "settings.md": settings_page,
     "commands.md": commands_page,
+    "json.md": json_page,
     "accounts.md": lambda: GENERATED_MARK + accounts_page(),
     "api.md": api_page,
     "events.md": events_page,

@@ -1,5 +1,5 @@
 # Patches the hosts of the group `databases`, one at a time: ansible-playbook -i INVENTORY patch.yml
-# List the primaries last, so that each cluster has one switchover. The control host needs `primacy login`.
+# List the primaries last, so that each cluster has one switchover. The control host needs `primacy access login`.
 - hosts: databases
   serial: 1
   any_errors_fatal: true

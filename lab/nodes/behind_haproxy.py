@@ -1,4 +1,4 @@
-"""An application behind a real HAProxy, with the configuration that `primacy routing haproxy` prints."""
+"""An application behind a real HAProxy, with the configuration that `primacy router haproxy` prints."""
 
 from __future__ import annotations
 

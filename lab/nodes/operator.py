@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from lab import Fleet, LabInstance
 from lab.eventually import eventually
@@ -21,20 +22,38 @@ class Operator:
 
     async def run(self, line: str, *, code: int | None = 0, within_s: float = 30.0) -> str:
         """Return the output of a command, in which `{name}` stands for the endpoint of a server."""
-        words = line.format(**{server.name: server.endpoint for server in self._fleet}).split()
+        words = line.format(**self._endpoints).split()
         end = words.index("--") if "--" in words else len(words)
         done = await primacy(*words[:end], "--nodes", str(self._suite.node(1).node), *words[end:], within_s=within_s)
         assert code in (None, done.code), (done, self._suite.logs())
         return done.out + done.err
+
+    async def roles(self, cluster: str) -> dict[str, str]:
+        """Return the role of each member in the record of a cluster, by endpoint."""
+        records = (await self._status(cluster.format(**self._endpoints)))["clusters"]
+        return {member["endpoint"]: member["role"] for record in records for member in record["members"]}
+
+    async def reported(self, part: str) -> str:
+        """Return the `findings`, or what is `blocked`, as the JSON of `primacy status --full` has it."""
+        return json.dumps((await self._status("--full")).get(part, []), ensure_ascii=False)
+
+    async def _status(self, argument: str) -> Any:
+        done = await primacy("status", argument, "--output", "json", "--nodes", str(self._suite.node(1).node))
+        assert done.out, (done, self._suite.logs())
+        return json.loads(done.out)
+
+    @property
+    def _endpoints(self) -> dict[str, str]:
+        return {server.name: server.endpoint for server in self._fleet}
 
     async def await_roles(self, cluster: str, roles: Mapping[str, str]) -> None:
         expected = {self._fleet[name].endpoint: f"ROLE_{role.upper()}" for name, role in roles.items()}
         seen: dict[str, str] = {}
 
         async def has_roles() -> bool:
-            members = json.loads(await self.run(f"members {cluster} --output json")).get("members", ())
+            present = await self.roles(cluster)
             seen.clear()
-            seen.update((member["endpoint"], member["role"]) for member in members)
+            seen.update(present)
             return seen == expected
 
         await eventually(has_roles, within=60, message=lambda: f"{seen} != {expected}\n{self._suite.logs()}")
@@ -57,7 +76,7 @@ async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
     await fleet["p"].execute("CREATE DATABASE shop")
     await fleet.caught_up()
     await suite.settled(fleet)
-    await operator.run("name set {p} shop")
+    await operator.run("cluster name set {p} shop")
     await operator.await_roles("{p}", {server.name: "replica" for server in fleet} | {"p": "primary"})
 
     async def has_distinct_start_times() -> bool:

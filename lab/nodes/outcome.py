@@ -103,7 +103,7 @@ async def assert_stays_outside_its_group(suite: Suite, member: LabInstance) -> N
     nodes = f"--nodes={node.node}"
 
     async def is_reported() -> bool:
-        findings = (await primacy("findings", nodes)).out
+        findings = (await primacy("status", "--full", nodes)).out
         return await is_writable(member) or f"{member.endpoint} runs outside its group" in " ".join(findings.split())
 
     await eventually(is_reported, within=40, message=suite.logs)
@@ -113,7 +113,7 @@ async def assert_stays_outside_its_group(suite: Suite, member: LabInstance) -> N
     node.processes[Service.DISCOVERY].start()
 
     async def is_refused() -> bool:
-        done = await primacy("read-only", member.endpoint, "off", nodes)
+        done = await primacy("server", "read-only", member.endpoint, "off", nodes)
         assert "runs outside its group" in " ".join(done.err.split()), done
         return await is_reported()
 

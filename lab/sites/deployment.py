@@ -114,7 +114,7 @@ class Sites:
         primary = await self._start_cluster()
         self._start_nodes(primary, await self._serve_rebuild_hook())
         await eventually(self.is_monitored, within=_START_S, retry_on=NodeUnavailable, message=self._log_tails)
-        await self.require(f"name set {primary} {CLUSTER}")
+        await self.require(f"cluster name set {primary} {CLUSTER}")
         if self.layout.fleet_policy:
             await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
 
@@ -274,23 +274,23 @@ class Sites:
     async def _start_proxies(self) -> None:
         tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
         # The state file is relative to the directory of each proxy.
-        configuration = await self.require(f"routing haproxy {CLUSTER} {tls} --state-file routes")
+        configuration = await self.require(f"router haproxy {CLUSTER} {tls} --state-file routes")
         (self._etc / "haproxy.cfg").write_text(configuration)
-        (self._etc / "primacy.lua").write_text(await self.require("routing haproxy-script"))
+        (self._etc / "primacy.lua").write_text(await self.require("router haproxy-script"))
         for proxy in self.proxies:
             proxy.start()
 
     async def _create_secrets(self) -> None:
         etc, credentials = self._etc, self.credentials
-        nodes = (f"node {site} --host {node_address(site)}" for site in SITES)
+        nodes = (f"sign-node {site} --host {node_address(site)}" for site in SITES)
         servers = " ".join(f"--host {address(site, number)}" for site in SITES for number in _SERVER_IDS)
         authorities = {
-            etc: (*nodes, "user ann --role admin", "user haproxy --role viewer"),
-            etc / "mysql": (f"node mysql {servers}",),
+            etc: (*nodes, "sign-user ann --role admin", "sign-user haproxy --role viewer"),
+            etc / "mysql": (f"sign-node mysql {servers}",),
         }
         for directory, certificates in authorities.items():
-            for line in ("init", *certificates):
-                await self.require(f"certs {line} --directory {shlex.quote(str(directory))}")
+            for line in ("create", *certificates):
+                await self.require(f"access authority {line} --directory {shlex.quote(str(directory))}")
         (etc / "haproxy.crt").write_text((etc / "haproxy.pem").read_text() + (etc / "haproxy.key").read_text())
         for account in (credentials.reader, credentials.management, credentials.replication):
             self.store_password(account)

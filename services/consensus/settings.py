@@ -60,7 +60,7 @@ class MemberSettings(BaseModel):
     """Data centre."""
     preference: int = Field(default=DEFAULT_PREFERENCE, ge=0, le=100)
     """Preference as leader: a ready member with a higher value takes over leadership; 0 = never leads, only votes.
-    Used at the first start only; later, change it with `primacy consensus update`."""
+    Used at the first start only; later, change it with `primacy node update`."""
 
     @model_validator(mode="before")
     @classmethod

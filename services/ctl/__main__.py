@@ -31,17 +31,17 @@ def run(arguments: Sequence[str]) -> int:
         # Imported here and below, so that each command only imports what it needs.
         from services.ctl.health_check import probe
 
-        return probe(arguments[1])
+        return probe(arguments[2])
     return _run_command(arguments)
 
 
 def _is_plain_probe(arguments: Sequence[str]) -> bool:
-    """Return whether this is plain `health HOST:PORT`, which containers run every few seconds."""
-    if len(arguments) != 2 or arguments[0] != "health" or config_path(os.environ) is not None:
+    """Return whether this is plain `node health HOST:PORT`, which containers run every few seconds."""
+    if len(arguments) != 3 or tuple(arguments[:2]) != ("node", "health") or config_path(os.environ) is not None:
         return False
     if any(name.startswith((_SETTINGS, f"{ALL_SERVICES}TLS_")) for name in os.environ):
         return False
-    host, _, port = arguments[1].rpartition(":")
+    host, _, port = arguments[2].rpartition(":")
     return bool(host) and port.isdigit()
 
 

@@ -1,177 +1,252 @@
-"""The command line application: all commands, by task.
+"""The tree of all commands.
 
-To add a command, write a function in `commands/` and list it in `TASKS`. Its docstring is its `--help`, and the first
-sentence stands in the list of commands. Common options are in `arguments.py` and `session.py`, the output is in
-`views/`.
+To add a command, write a function in `commands/`, and list it here below its noun. Its docstring is its `--help`, and
+the first sentence stands in the list of its group. The top level is for daily work, and must fit on one screen. Common
+options are in `arguments.py` and `session.py`, the output is in `views/`.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from functools import cache
+from dataclasses import dataclass
 from importlib import import_module
+from itertools import zip_longest
 from typing import Annotated, Any, Final
 
 import typer
 from typer.core import TyperGroup
 
 from services.ctl.failure import EXIT_CODES
+from services.ctl.suggestions import similar_commands
 
-TASKS: Final[Mapping[str, Mapping[str, str]]] = {
-    "See the state of clusters": {
-        "status": "status:status",
-        "topology": "topology:topology",
-        "findings": "findings:findings",
-        "recoveries": "recoveries:recoveries",
-        "members": "cluster:members",
-        "primaries": "topology:primaries",
-        "console": "console:console",
-    },
-    "Replace a primary": {
-        "switchover": "switchover:switchover",
-        "failover": "switchover:failover",
-        "recover": "switchover:recover",
-        "adopt": "cluster:adopt",
-        "plan": "plan:plan",
-        "cancel": "recoveries:cancel",
-        "acknowledge": "recoveries:acknowledge",
-    },
-    "Patch, add and retire servers": {
-        "roll": "planned_work:roll",
-        "drain": "planned_work:drain",
-        "undrain": "planned_work:undrain",
-        "add": "planned_work:add",
-        "retire": "planned_work:retire",
-        "drill": "planned_work:drill",
-    },
-    "Repair and move replicas": {
+
+@dataclass(frozen=True, slots=True)
+class _Noun:
+    """A group of commands from several modules; each is named as `module:attribute` below `commands/`."""
+
+    help: str
+    commands: Mapping[str, str]
+
+
+_SERVER: Final = _Noun(
+    "Repair, move and describe single servers.",
+    {
         "rejoin": "switchover:rejoin",
         "rebuild": "switchover:rebuild",
         "replication": "change:replication",
         "relocate": "change:relocate",
         "errant": "change:errant",
-        "gtid": "change:cluster_gtid",
-    },
-    "Investigate a problem": {
-        "explain": "findings:explain",
-        "blockers": "findings:blockers",
-        "preflight": "plan:preflight",
-        "analyze": "findings:analyze",
-        "audit": "access:audit",
-    },
-    "Control automatic recovery": {
-        "pause": "cluster:pause",
-        "resume": "cluster:resume",
-        "downtime": "registry.items:downtime",
-        "policy": "registry.policy:app",
-        "rule": "registry.items:rule",
-        "setting": "registry.items:setting",
-    },
-    "Change one server": {
         "read-only": "change:read_only",
         "semi-sync": "change:semi_sync",
         "purge-logs": "change:purge_logs",
         "kill-query": "change:kill_query",
-    },
-    "Add and name servers": {
-        "discover": "topology:discover",
-        "forget": "cluster:forget",
-        "split": "cluster:split",
-        "partner": "cluster:partner",
-        "upstream": "cluster:upstream",
-        "standby": "cluster:standby",
-        "name": "registry.items:name",
+        "downtime": "registry.items:server_downtime",
+        "rule": "registry.items:rule",
         "site": "registry.items:site",
         "tag": "registry.items:tag",
         "pool": "registry.items:pool",
-        "server-key": "registry.items:server_key",
+        "key": "registry.items:server_key",
+        "forget": "cluster:forget_server",
     },
-    "Set up and operate primacy": {
-        "init": "setup:init",
-        "join": "setup:join",
-        "invite": "setup:invite",
-        "invitation": "access:invitation",
-        "login": "setup:login",
-        "agent": "agent:app",
-        "up": "up:up",
-        "config": "config:app",
-        "routing": "routing:app",
-        "certs": "certs:app",
-        "token": "access:token",
-        "role": "access:role",
-        "notify": "recoveries:notify",
-        "consensus": "consensus:consensus",
-        "backup": "backup:backup",
+)
+_CLUSTER: Final = _Noun(
+    "Name clusters, and declare how they are built.",
+    {
+        "primaries": "topology:primaries",
+        "name": "registry.items:name",
+        "downtime": "registry.items:cluster_downtime",
+        "drill": "planned_work:drill",
+        "standby": "cluster:standby",
+        "upstream": "cluster:upstream",
+        "partner": "cluster:partner",
+        "split": "cluster:split",
+        "enable-gtid": "change:enable_gtid",
+        "analyze": "findings:analyze",
+        "forget": "cluster:forget_cluster",
+    },
+)
+_NODE: Final = _Noun(
+    "Operate the nodes of primacy, and their consensus group. `primacy join` adds a node.",
+    {
+        "status": "consensus:status",
+        "list": "consensus:list_members",
+        "watch": "consensus:watch",
         "wait": "status:wait",
         "health": "status:health",
-        "host": "host:app",
+        "config": "config:app",
+        "dns": "host:app",
+        "notify": "recoveries:notify",
+        "transfer": "consensus:transfer",
+        "update": "consensus:update",
+        "remove": "consensus:remove",
+        "add-member": "consensus:add_member",
+        "promote-learner": "consensus:promote_learner",
+        "raise-version": "consensus:raise_version",
+        "backup": "backup:backup",
+        "restore-keys": "certs:restore_keys",
+        "inspect": "consensus:inspect",
+        "force-new-group": "consensus:force_new_group",
+    },
+)
+_ACCESS: Final = _Noun(
+    "Admit people, programs and hosts, and take their access back.",
+    {
+        "invite": "setup:invite",
+        "login": "setup:login",
+        "invitation": "access:invitation",
+        "token": "access:token",
+        "role": "access:role",
+        "certs": "certs:app",
+        "authority": "certs:authority",
+    },
+)
+
+_SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
+    "Look": {
+        "status": ("health, and what to do", "status:status"),
+        "topology": ("servers and their roles", "topology:topology"),
+        "history": ("recoveries and calls", "history:history"),
+        "explain": ("the cause of a finding", "findings:explain"),
+        "preflight": ("would a failover work?", "plan:preflight"),
+        "console": ("open the web console", "console:console"),
+    },
+    "Act": {
+        "switchover": ("replace a healthy primary", "switchover:switchover"),
+        "failover": ("replace a failed primary", "switchover:failover"),
+        "adopt": ("choose among primaries", "cluster:adopt"),
+        "cancel": ("roll back a recovery", "recoveries:cancel"),
+        "acknowledge": ("end the hold after one", "recoveries:acknowledge"),
+        "pause": ("stop automatic work", "cluster:pause"),
+        "resume": ("end a pause", "cluster:resume"),
+    },
+    "Planned work": {
+        "roll": ("patch each server in turn", "planned_work:roll"),
+        "drain": ("take out of service", "planned_work:drain"),
+        "undrain": ("return to service", "planned_work:undrain"),
+        "add": ("add a blank server", "planned_work:add"),
+        "retire": ("remove a server for good", "planned_work:retire"),
+    },
+    "Set up": {
+        "up": ("try it on this machine", "up:up"),
+        "init": ("set up the first node", "setup:init"),
+        "join": ("set up a further node", "setup:join"),
+        "discover": ("monitor existing servers", "topology:discover"),
+        "policy": ("what may be automatic", "registry.policy:app"),
+        "setting": ("fleet-wide switches", "registry.items:setting"),
+    },
+    "More about databases": {
+        "server": ("rebuild, downtime, ...", _SERVER),
+        "cluster": ("name, standby, ...", _CLUSTER),
+        "router": ("HAProxy for applications", "routing:app"),
+    },
+    "More about primacy": {
+        "node": ("status, backup, ...", _NODE),
+        "access": ("invite, token, role, ...", _ACCESS),
+        "agent": ("on a database host", "agent:app"),
     },
 }
-"""Title in the help -> name of a command -> `module:attribute` below `commands/`. The daily tasks come first."""
+"""Title in the help -> name of a command -> its few words there, and where it is. Two sections stand side by side."""
 
-_LOCATIONS: Final = {name: location for commands in TASKS.values() for name, location in commands.items()}
+_LEFT_COLUMN: Final = 40
 
 
-@cache
-def _load(name: str) -> Any:
-    """Import a command or a group of commands; raise `KeyError` if there is none of this name."""
-    module, _, attribute = _LOCATIONS[name].partition(":")
+def _load(name: str, entry: str | _Noun) -> Any:
+    """Import a command or a group of commands."""
+    command: Any
+    if isinstance(entry, _Noun):
+        command = _Group(name=name, help=entry.help, no_args_is_help=True, rich_markup_mode=None)
+        command.commands = _Commands(entry.commands)
+        _complete_help(command)
+        return command
+    module, _, attribute = entry.partition(":")
     declared = getattr(import_module(f"services.ctl.commands.{module}"), attribute)
     parent = typer.Typer(add_completion=False, rich_markup_mode=None)
     if isinstance(declared, typer.Typer):
-        parent.add_typer(declared, name=name)
+        parent.add_typer(declared, name=name, cls=_Group)
     else:
         parent.command(name)(declared)
     command = typer.main.get_group(parent).commands[name]
     for listed in (command, *getattr(command, "commands", {}).values()):
-        # Without a short help, typer cuts the first sentence off at the end of the line.
-        listed.short_help = re.split(r"(?<=\.) ", " ".join((listed.help or "").split()))[0]
+        _complete_help(listed)
     return command
 
 
-def load_commands() -> None:
-    """Import all commands now, for a process that forks many of them."""
-    for name in _LOCATIONS:
-        _load(name)
+def _complete_help(command: Any) -> None:
+    # Without a short help, typer cuts the first sentence off at the end of the line.
+    command.short_help = re.split(r"(?<=\.) ", " ".join((command.help or "").split()))[0]
+    command.epilog = None if isinstance(command, TyperGroup) else EXIT_CODES
 
 
 class _Commands(Mapping[str, Any]):
     """Commands by name, each imported at its first use: importing all of them doubles the time of a command."""
 
+    def __init__(self, entries: Mapping[str, str | _Noun]) -> None:
+        self._entries = entries
+        self._loaded: dict[str, Any] = {}
+
     def __getitem__(self, name: str) -> Any:
-        return _load(name)
+        if name not in self._loaded:
+            self._loaded[name] = _load(name, self._entries[name])
+        return self._loaded[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(_LOCATIONS)
+        return iter(self._entries)
 
     def __len__(self) -> int:
-        return len(_LOCATIONS)
+        return len(self._entries)
 
 
-class _Root(TyperGroup):
+class _Group(TyperGroup):
+    """A group that answers an unknown word with the commands of the whole tree that may be meant."""
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        word = args[0]
+        if word not in self.commands and not word.startswith("-") and not ctx.resilient_parsing:
+            helps = {path: command.help or "" for path, command in load_commands()}
+            similar = similar_commands(word, helps, below=tuple(ctx.command_path.split()[1:]))
+            names = " or ".join(f"`{' '.join(('primacy', *path))}`" for path in similar)
+            ctx.fail(f"No such command {word!r}." + (names and f" Did you mean {names}?"))
+        return super().resolve_command(ctx, args)
+
+
+_TOP: Final = _Commands({name: entry for section in _SECTIONS.values() for name, (_, entry) in section.items()})
+
+
+def load_commands() -> list[tuple[tuple[str, ...], Any]]:
+    """Import all commands and groups, and return each with its words; a group precedes its commands."""
+
+    def below(path: tuple[str, ...], commands: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], Any]]:
+        for name, command in commands.items():
+            yield (*path, name), command
+            yield from below((*path, name), getattr(command, "commands", {}))
+
+    return list(below((), _TOP))
+
+
+def overview() -> str:
+    """Return the text of `primacy --help`. It imports no command."""
+    blocks = [
+        [title, *(f"  {name:<{max(map(len, section)) + 2}}{words}" for name, (words, _) in section.items())]
+        for title, section in _SECTIONS.items()
+    ]
+    lines = ["Usage: primacy [--version] COMMAND [--help]      High availability for MySQL"]
+    for left, right in zip(blocks[::2], blocks[1::2], strict=True):
+        rows = zip_longest(left, right, fillvalue="")
+        lines += ["", *(f"{first:<{_LEFT_COLUMN}}{second}".rstrip() for first, second in rows)]
+    return "\n".join(lines) + "\n"
+
+
+class _Root(_Group):
     def __init__(self, **attributes: Any) -> None:
-        super().__init__(**{**attributes, "commands": _Commands()})
+        super().__init__(**{**attributes, "commands": _TOP})
 
-    def format_commands(self, ctx: Any, formatter: Any) -> None:
-        width = max(map(len, _LOCATIONS))
-        for title, names in TASKS.items():
-            with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), _load(name).short_help) for name in names])
+    def format_help(self, _: Any, formatter: Any) -> None:
+        formatter.write(overview())
 
 
 app = typer.Typer(
-    name="primacy",
-    cls=_Root,
-    help=(
-        "High availability for MySQL and MariaDB replication topologies.\n\n"
-        "Start with `primacy up`, then `primacy discover HOST:PORT` and `primacy status`. Commands that change a "
-        "server wait for the result; most of them show their steps beforehand with --plan."
-    ),
-    epilog=EXIT_CODES,
-    no_args_is_help=True,
-    pretty_exceptions_enable=False,
-    rich_markup_mode=None,
+    name="primacy", cls=_Root, no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode=None
 )
 
 

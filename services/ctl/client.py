@@ -33,6 +33,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.recovery.v1 import (
     cluster_pb2_grpc,
     export_pb2_grpc,
+    health_pb2,
     health_pb2_grpc,
     notification_pb2_grpc,
     planned_work_pb2_grpc,
@@ -520,7 +521,7 @@ class Suite:
 def _warn_outdated(node: NodeAddress) -> None:
     sys.stderr.write(
         f"primacy: {node} is not in contact with a majority of the nodes, so its answer may be outdated; "
-        "see `primacy consensus status`\n"
+        "see `primacy node status`\n"
     )
 
 
@@ -583,9 +584,21 @@ async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:
     return union(leading or filter(None, (node_of(status.leader) for status in statuses.values())), current)
 
 
-async def blocked_findings(suite: Suite) -> list[recovery_pb2.BlockedFinding] | None:
+async def get_health(suite: Suite, cluster: str) -> health_pb2.GetHealthResponse:
+    """Return the health of one cluster, or of all if it is empty, or raise `CtlError`."""
+
+    async def get_page(request: health_pb2.GetHealthRequest) -> health_pb2.GetHealthResponse:
+        page = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+        if request.page_token:
+            page.ClearField("fleet")  # Merging it would repeat the conditions of the group.
+        return page
+
+    return await all_pages(get_page, health_pb2.GetHealthRequest(cluster=cluster))
+
+
+async def blocked_findings(suite: Suite, cluster: str = "") -> list[recovery_pb2.BlockedFinding] | None:
     """Return the blocked findings from the leader's node, else from any other; None = no node responded."""
-    request = recovery_pb2.ListBlockersRequest(view=recovery_pb2.BLOCKER_VIEW_FULL)
+    request = recovery_pb2.ListBlockersRequest(cluster=cluster, view=recovery_pb2.BLOCKER_VIEW_FULL)
     call = RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False)
     try:
         response = await suite.first(call, await leader_first(suite))

@@ -62,9 +62,9 @@ _NEXT_STEPS: Final[Mapping[str, str]] = {
     "CLUSTER_UNKNOWN": "`primacy topology` lists the clusters",
     "INSTANCE_UNREACHABLE": "check that mysqld is running there and that the address is correct",
     "ACCESS_DENIED": "check the MySQL account of the services and its privileges",
-    "NO_PROMOTION_CANDIDATE": "`primacy plan HOST:PORT` shows why each replica is refused",
-    "RECOVERY_OPEN": "watch it: primacy recoveries ID --watch",
-    "TOO_LATE_TO_CANCEL": "`primacy recoveries ID` shows its progress",
+    "NO_PROMOTION_CANDIDATE": "`primacy failover HOST:PORT --if-failed --plan` shows why each replica is refused",
+    "RECOVERY_OPEN": "watch it: primacy history ID --watch",
+    "TOO_LATE_TO_CANCEL": "`primacy history ID` shows its progress",
     "NOT_PUBLIC": "this command needs the role node: run it on a node",
     "NOT_LEADER": "specify its node with --nodes",
 }
@@ -122,7 +122,7 @@ def _error_text(error: RemoteError) -> str:
 def _next_step(error: RemoteError) -> str:
     if not error.reason and _hung_up(error):
         return (
-            "; if the node has stopped, start it, and see `primacy recoveries` for work that had begun"
+            "; if the node has stopped, start it, and see `primacy history` for work that had begun"
             "; if it uses TLS, set PRIMACY_CTL_TLS_CERT_FILE, _TLS_KEY_FILE and _TLS_CA_FILE"
         )
     step = _NEXT_STEPS.get(error.reason) if error.reason else _CODE_STEPS.get(error.code)

@@ -23,7 +23,7 @@ _TIMEOUT_S: Final = 2.0
 
 
 def probe(endpoint: str) -> int:
-    """Print the health of an endpoint without TLS, and return the exit code: the whole of `health HOST:PORT`."""
+    """Print the health of an endpoint without TLS, and return the exit code: all of `node health HOST:PORT`."""
 
     async def ask() -> str:
         async with grpc.aio.insecure_channel(endpoint, [("grpc.enable_http_proxy", 0)]) as channel:

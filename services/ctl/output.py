@@ -6,6 +6,7 @@ JSON is protobuf's, with the field names of the protos, one object per line.
 from __future__ import annotations
 
 import copy
+import dataclasses
 import enum
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -35,7 +36,7 @@ def as_json(message: Message) -> dict[str, Any]:
 
 
 def json_line(value: Message | Mapping[str, Any]) -> str:
-    """Return a JSON object on one line; mappings and lists may contain messages."""
+    """Return a JSON object on one line; mappings and lists may contain messages and dataclasses."""
     line = json.dumps(_plain(value), ensure_ascii=False)
     if line.isprintable():
         return line
@@ -53,6 +54,8 @@ def _plain(value: Any) -> Any:
             return value
         case Sequence():
             return [_plain(item) for item in value]
+        case _ if dataclasses.is_dataclass(value) and not isinstance(value, type):
+            return dataclasses.asdict(value)
         case _:
             return value
 

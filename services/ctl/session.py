@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Final, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Final, Generic, TypeVar, get_args, get_origin
 
 import typer
 from google.protobuf.message import Message
@@ -46,6 +46,12 @@ TimeoutOption = Annotated[
 
 DEFAULT_TIMEOUT = "5s"
 
+JsonT = TypeVar("JsonT", bound=Message | Mapping[str, object])
+"""The shape of what a command prints with `--output json`: a proto message or a `TypedDict`.
+
+A command has one. mypy holds it to that, and `docs/reference/json.md` is made from it.
+"""
+
 
 def _user_at_host() -> str:
     try:
@@ -74,7 +80,7 @@ class OptionGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class CommandSession(OptionGroup):
+class CommandSession(OptionGroup, Generic[JsonT]):
     """The client and the output of one command."""
 
     suite: Suite
@@ -87,7 +93,7 @@ class CommandSession(OptionGroup):
         nodes: NodesOption = DEFAULT_NODES,
         output: OutputOption = OutputFormat.TEXT,
         timeout: TimeoutOption = DEFAULT_TIMEOUT,
-    ) -> CommandSession:
+    ) -> CommandSession[JsonT]:
         """Parse the common options, or raise `CtlError`."""
         try:
             asked = parse_nodes(nodes)
@@ -98,7 +104,7 @@ class CommandSession(OptionGroup):
             asked = (settings.local_address,)
         return cls(SHELL.get().open_suite(asked, parse_seconds(timeout), settings), output, Renderer())
 
-    def show(self, lines: Callable[[], Iterable[Line]], value: Message | Mapping[str, Any]) -> None:
+    def show(self, lines: Callable[[], Iterable[Line]], value: JsonT) -> None:
         """Print the lines, or the value as one line of JSON."""
         if self.output is OutputFormat.JSON:
             print(json_line(value), flush=True)
@@ -111,16 +117,31 @@ class CommandSession(OptionGroup):
             self.renderer.print(wrapped(lines))
 
 
-def show(output: OutputFormat, lines: Iterable[Line], value: Mapping[str, Any]) -> None:
-    """Print the lines, or the value as one line of JSON, for a command without a session."""
-    if output is OutputFormat.JSON:
-        print(json_line(value), flush=True)
-    else:
-        Renderer().print(lines)
+@dataclass(frozen=True, slots=True)
+class Output(OptionGroup, Generic[JsonT]):
+    """The output of a command without a session."""
+
+    format: OutputFormat
+
+    @classmethod
+    def of(cls, output: OutputOption = OutputFormat.TEXT) -> Output[JsonT]:
+        return cls(output)
+
+    def show(self, lines: Iterable[Line], value: JsonT) -> None:
+        """Print the lines, or the value as one line of JSON."""
+        if self.format is OutputFormat.JSON:
+            print(json_line(value), flush=True)
+        else:
+            Renderer().print(lines)
+
+
+def json_shape(callback: Callable[..., Any]) -> Any:
+    """Return the shape of the JSON of a command, given its function; None = it has no `--output`."""
+    return vars(callback).get("json_shape")
 
 
 def command(
-    app: typer.Typer | None = None, name: str | None = None, *, timeout: str = ""
+    app: typer.Typer | None = None, name: str | None = None, *, timeout: str = "", shape: Any = None
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
     """Turn a function into a command.
 
@@ -133,11 +154,13 @@ def command(
         app: The app to add it to; None = the caller adds the command.
         name: Name of the command; None = the name of the function.
         timeout: Default of the option `--timeout`; empty = that of its group.
+        shape: The shape of its JSON, for a function that several commands share; None = that of its group.
     """
 
     def turned(function: Callable[..., Any]) -> Callable[..., None]:
         own = dict(inspect.signature(function, eval_str=True).parameters)
         groups = {parameter.name: parameter.annotation for parameter in own.values() if _is_group(parameter.annotation)}
+        declared_shape = next((argument for group in groups.values() for argument in get_args(group)), None)
         options = {name: inspect.signature(group.of, eval_str=True).parameters for name, group in groups.items()}
         parameters: dict[str, inspect.Parameter] = {}
         for own_name, parameter in own.items():
@@ -155,7 +178,9 @@ def command(
             group_values = {
                 name: group.of(**{option: given[option] for option in options[name]}) for name, group in groups.items()
             }
-            done = function(**group_values, **{name: value for name, value in given.items() if name in own})
+            done = function(
+                **group_values, **{name: value for name, value in given.items() if name in own.keys() - groups}
+            )
             if inspect.iscoroutine(done):
                 _complete(group_values["session"].suite, done)
 
@@ -163,7 +188,7 @@ def command(
         signature = inspect.Signature(
             [parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in parameters.values()]
         )
-        setattr(run, "__signature__", signature)  # noqa: B010  Functions are not declared to have it.
+        vars(run).update(__signature__=signature, json_shape=shape or declared_shape)
         if app is not None:
             app.command(name)(run)
         return run
@@ -189,7 +214,8 @@ def with_parameters_of(declared: Callable[..., None], function: Callable[..., An
 
 
 def _is_group(annotation: Any) -> bool:
-    return isinstance(annotation, type) and issubclass(annotation, OptionGroup)
+    kind = get_origin(annotation) or annotation
+    return isinstance(kind, type) and issubclass(kind, OptionGroup)
 
 
 def _is_argument(parameter: inspect.Parameter) -> bool:

@@ -17,7 +17,7 @@ class CtlSettings(ServiceSettings):
     model_config = SettingsConfigDict(frozen=True, extra="forbid", env_prefix="PRIMACY_CTL_")
 
     token: SecretStr = Field(default=SecretStr(""), repr=False)
-    """Bearer token to call with, from `primacy token create`."""
+    """Bearer token to call with, from `primacy access token create`."""
     token_file: Path | None = None
     """File with it, instead."""
 

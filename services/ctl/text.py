@@ -245,6 +245,11 @@ def time_text(value: Timestamp) -> str:
     return f"{value.ToDatetime(tzinfo=UTC):%Y-%m-%d %H:%M:%S.%f}"[:-3] + "Z"
 
 
+def second_text(value: Timestamp) -> str:
+    """Return a time as `2026-01-31 12:00:00Z`; check `HasField` first."""
+    return f"{value.ToDatetime(tzinfo=UTC):%Y-%m-%d %H:%M:%S}Z"
+
+
 def age_text(value: Timestamp, now: datetime) -> str:
     """Return the time since a timestamp; never negative."""
     return span_text(max(timedelta(), now - value.ToDatetime(tzinfo=UTC)))

@@ -84,7 +84,7 @@ class Authentication:
             identity = _RELAYED
         if identity is None and not token:
             raise Unauthenticated(
-                "present a client certificate, or a token (`primacy token create`) as bearer token or as password"
+                "present a client certificate, or a token (`primacy access token create`) as bearer token or password"
             )
         return CallerCredentials(identity or Identity("anonymous"), connection.client, token)
 

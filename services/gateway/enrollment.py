@@ -1,4 +1,4 @@
-"""Redeems the tokens of `primacy join` and `primacy login`, and renews the certificate of this node.
+"""Redeems the tokens of `primacy join` and `primacy access login`, and renews the certificate of this node.
 
 The gateway does this because it has the only port that accepts a client without a certificate.
 """
@@ -34,14 +34,16 @@ log = logging.getLogger(__name__)
 _USER_LIFETIME: Final = timedelta(days=365)
 _RENEWAL_INTERVAL_S: Final = 600.0
 _REDEEM_TIMEOUT_S: Final = 10.0
-_USED: Final = Response(403, b"the token was already used; `primacy invite` on a node prints a new one")
+_USED: Final = Response(403, b"the token was already used; `primacy access invite` on a node prints a new one")
 _REFUSALS: Final = {
-    "ITEM_UNKNOWN": Response(403, b"the token is unknown or has expired; `primacy invite` on a node prints a new one"),
+    "ITEM_UNKNOWN": Response(
+        403, b"the token is unknown or has expired; `primacy access invite` on a node prints a new one"
+    ),
     "CONTRADICTION": _USED,
     "KEY_REFUSED": Response(KEY_REFUSED, b"this key was revoked, or has another certificate"),
     "INVALID_FIELD": Response(400, b"the name of the node is not valid"),
 }
-_NO_RESPONSE: Final = Response(503, b"the group did not respond; see `primacy consensus status` on this node")
+_NO_RESPONSE: Final = Response(503, b"the group did not respond; see `primacy node status` on this node")
 _SHARED_MYSQL_FILES: Final = ("password_file", "tls_ca_file", "server_key_file")
 """Endings of the keys in `[mysql]` whose files are the same on all nodes, and contain no private key."""
 
@@ -67,7 +69,7 @@ class Enrollments:
             asked = msgspec.json.decode(await read_body(receive, LONGEST_OF_VIEWER), type=EnrollmentRequest)
             key = _proven_key(asked.signing_request)
         except (ValueError, msgspec.DecodeError, UnsupportedAlgorithm, x509.InvalidVersion):
-            return Response(400, b"this is not a request of `primacy join` or `primacy login`")
+            return Response(400, b"this is not a request of `primacy join` or `primacy access login`")
         async with self._turn:
             host, digest = client.rpartition(":")[0], secret_digest(asked.secret)
             if not self._wrong_tokens.allows(host, digest):

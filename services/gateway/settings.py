@@ -59,7 +59,7 @@ class GatewaySettings(ServiceSettings):
 
     # Constants.
     proxy_user_header: ClassVar[str] = "X-Forwarded-User"
-    """Header with the name of the person, as `user:ann` in `primacy role set`. Only trusted proxies may send it."""
+    """Header with the person's name, as `user:ann` in `primacy access role set`. Only trusted proxies may send it."""
 
     @model_validator(mode="after")
     def _check_console_file(self) -> Self:

@@ -5,7 +5,7 @@
 Prints the plan that the recovery service would make of this topology as one JSON object, a
 `primacy.recovery.v1.Plan`: `successor`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
 protobuf JSON of a `TopologySnapshot`, as `primacy topology --output json` writes it; `-` is standard input. Beside the
-snapshot's own fields it may have `policy`, a `primacy.consensus.v1.Policy`, and those that `primacy analyze`
+snapshot's own fields it may have `policy`, a `primacy.consensus.v1.Policy`, and those that `primacy cluster analyze`
 reads. Files written by discovery are complete for every reachable instance. In handwritten files, omitted values have
 these defaults:
 

@@ -155,7 +155,7 @@ def test_other_text_is_not(statement: str) -> None:
 
 @pytest.mark.parametrize("service", ["discovery", "analysis", "consensus", "ctl"])
 def test_only_recovery_imports_the_statements_that_change_a_server(service: str) -> None:
-    # `primacy config` checks recovery's settings and hooks, which contain no statement.
+    # `primacy node config` checks recovery's settings and hooks, which contain no statement.
     imports = re.compile(r"^\s*(from|import) services\.recovery\b(?!\.settings |\.core\.model\.hooks )", re.MULTILINE)
     files = (ROOT / "services" / service).rglob("*.py")
     assert [path for path in files if imports.search(path.read_text(encoding="utf-8"))] == []

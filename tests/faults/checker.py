@@ -147,9 +147,11 @@ class Checker:
 
     async def record_announcement(self) -> None:
         """Record the loss that primacy announces for the death of the primary."""
-        result = await self._sites.command(f"plan {self.first_primary} --output json")
+        result = await self._sites.command(f"failover {self.first_primary} --if-failed --plan --output json")
         if result.code == 0:
-            self._announced_limit = self._limit(json_format.Parse(result.out, recovery_pb2.Plan()).loss)
+            self._announced_limit = self._limit(
+                json_format.ParseDict(json.loads(result.out)["plan"], recovery_pb2.Plan()).loss
+            )
             self.outcome.note(f"announced loss: at most {self._announced_limit}")
 
     async def await_reaction(self, *, failover_required: bool) -> None:
@@ -173,7 +175,7 @@ class Checker:
         if failover_required:
             self.outcome.checked.add("failover")
             if problem and not replaced_for(0):
-                blockers = " ".join((await self._sites.command("blockers")).out.split())
+                blockers = " ".join((await self._sites.command("status --full")).out.split())
                 self.outcome.violate(Violation.NO_FAILOVER, f"{problem} after {time.time() - since:.0f} s; {blockers}")
 
     async def check_success(self, replicas: Collection[Server]) -> None:

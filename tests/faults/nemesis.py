@@ -234,7 +234,7 @@ class Nemesis:
 
     async def relocate(self, replica: Server) -> None:
         source = self._chance.choice([server for server in self._sites.servers if server is not replica])
-        await self._command(f"relocate {replica} --below {source} --step-timeout 2s")
+        await self._command(f"server relocate {replica} --below {source} --step-timeout 2s")
 
     async def promote_by_sql(self, replica: Server) -> None:
         """Replace a dead primary by hand while recoveries are off, write to the new one, and switch them on again."""

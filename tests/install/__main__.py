@@ -47,7 +47,7 @@ grep -q 'NoNewPrivs:.1' /proc/self/status
 touch /var/lib/primacy/from-hook /tmp/from-hook
 touch /srv/open/from-hook && exit 1
 [ ! -e /proc/1 ]
-primacy primaries
+primacy cluster primaries
 echo "$PRIMACY_SUCCESSOR_HOST" >/var/log/failovers/successor
 """
 _HOOK_SETTING: Final = """
@@ -155,7 +155,7 @@ async def _kill_primary(installation: Installation) -> None:
     installation.report(f"kill -9 of {old_primary.spec.name}")
     await old_primary.kill()
     await installation.require_all_writes()
-    await installation.enter(installation.machines["db-b"], "primacy recoveries")
+    await installation.enter(installation.machines["db-b"], "primacy history")
     await old_primary.start()
     await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --reason test")
     await installation.healthy(installation.machines["db-b"])
@@ -167,7 +167,7 @@ async def _add_agent(installation: Installation) -> None:
     (machine.root / "srv/listener.py").write_text(_LISTENER)
     (machine.root / "srv/binlog.index").touch()
     await machine.run("systemd-run --unit listener --uid nobody /opt/primacy/bin/python3 /srv/listener.py")
-    invitation = await installation.machines["db-a"].run("primacy invite --agent db-c")
+    invitation = await installation.machines["db-a"].run("primacy access invite --agent db-c")
     await installation.enter(machine, invitation.splitlines()[-1].strip())
 
     async def logged(event: str, count: int = 1) -> None:

@@ -193,7 +193,7 @@ async def _lose_volume(release: Release) -> None:
     volume.rename(volume.with_name("lost"))  # The running pod keeps it.
     volume.mkdir()
     await cluster.run("kubectl delete pod primacy-1")
-    await cluster.wait("kubectl exec primacy-1 -- primacy consensus inspect | grep 'lost its promises'")
+    await cluster.wait("kubectl exec primacy-1 -- primacy node inspect | grep 'lost its promises'")
     release.report("primacy-1 has lost its volume, and does not vote")
     template = (await cluster.get("statefulset/primacy"))["spec"]["template"]
     await release.follow("A lost volume")

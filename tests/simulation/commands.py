@@ -6,15 +6,11 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 import typer
 
-from services.ctl.app import TASKS, app
-
-_ONLY_SHOW: Final = frozenset(
-    {*TASKS["See the state of clusters"], *TASKS["Investigate a problem"], "plan", "show", "list", "export"}
-)
+from services.ctl.app import app
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,10 +26,6 @@ class Command:
     name: str
     target: str
     values: Mapping[str, Any]
-
-    @property
-    def changes_something(self) -> bool:
-        return _ONLY_SHOW.isdisjoint(self.name.split()) and not self.values.get("plan")
 
 
 @cache

@@ -101,13 +101,13 @@ class Fleet:
         primary.data.channel_history = [(0.0, primary.data.channel)]
         await asyncio.sleep(2)
         if self.scenario.imports is Imports.ACCEPTED:
-            await self.workstation.insist(f"upstream accept {primary.key}")
+            await self.workstation.insist(f"cluster upstream accept {primary.key}")
 
     async def _declare_standby(self, cluster: Cluster) -> None:
         standby = [server for server in cluster.members if self.world.sites[server.host] == self.scenario.standby_site]
-        await self.workstation.insist(f"name set {cluster.cluster_id} {cluster.name}")
+        await self.workstation.insist(f"cluster name set {cluster.cluster_id} {cluster.name}")
         await asyncio.sleep(2)  # All members are discovered.
-        await self.workstation.insist(f"standby set {standby[0].key} --of {cluster.name} --name dr")
+        await self.workstation.insist(f"cluster standby set {standby[0].key} --of {cluster.name} --name dr")
         cluster.subclusters = {server: "dr" if server in standby else cluster.name for server in cluster.members}
 
     def _add_cluster(self, name: str, specs: tuple[InstanceSpec, ...]) -> None:

@@ -43,22 +43,22 @@ _SUDDEN: Final = (
 """Faults of the primary that a burst can precede."""
 _PLANNED: Final = (Action.SWITCHOVER, Action.DRAIN, Action.CHANGE_REGION)
 _WRONG_COMMANDS: Final = (
-    "read-only {other} off",
-    "read-only {other} off",
-    "read-only {primary} off",
-    "rebuild {other}",
-    "rebuild {primary}",
-    "rejoin {other}",
-    "rejoin {primary}",
+    "server read-only {other} off",
+    "server read-only {other} off",
+    "server read-only {primary} off",
+    "server rebuild {other}",
+    "server rebuild {primary}",
+    "server rejoin {other}",
+    "server rejoin {primary}",
     "adopt {other}",
     "failover {primary} --to {other}",
     "failover {primary} --to {other}",
     "switchover {primary} --to {other}",
-    "recover {primary}",
-    "replication restart {other}",
-    "replication repoint {other}",
-    "replication reset {other}",
-    "forget {primary}",
+    "failover {primary} --if-failed",
+    "server replication restart {other}",
+    "server replication repoint {other}",
+    "server replication reset {other}",
+    "server forget {primary}",
 )
 """What an operator runs without looking. primacy must refuse what would do harm."""
 _OF_DEAD_PRIMARY: Final = (
@@ -541,7 +541,7 @@ class Nemesis:
 
     async def relocate(self, replica: Server) -> None:
         source = self._chance.choice([server for server in self._cluster.members if server is not replica])
-        await self._primacy.run(f"relocate {replica.key} --below {source.key}")
+        await self._primacy.run(f"server relocate {replica.key} --below {source.key}")
 
     async def purge_logs(self, server: Server) -> None:
         """Delete all binary logs, once no connected replica reads them."""
@@ -611,7 +611,7 @@ class Nemesis:
             await self.held()
 
     async def downtime(self, server: Server) -> None:
-        async with self._hands_off(f"downtime begin {server.key}", f"downtime end {server.key}"):
+        async with self._hands_off(f"server downtime begin {server.key}", f"server downtime end {server.key}"):
             await self.held()
 
     async def recoveries_off(self, _: Server) -> None:
@@ -620,7 +620,9 @@ class Nemesis:
 
     async def restart_in_downtime(self, server: Server) -> None:
         """Restart it, now and then without its volume, and end its downtime as soon as it responds."""
-        async with self._hands_off(f"downtime begin {server.key}", f"downtime end {server.key}") as has_begun:
+        async with self._hands_off(
+            f"server downtime begin {server.key}", f"server downtime end {server.key}"
+        ) as has_begun:
             if has_begun:
                 await self._chance.choice((self.shut_down, self.shut_down, self.return_empty))(server)
                 self._changed()
@@ -747,7 +749,7 @@ class Nemesis:
         replica.data = replica.blank_data()
         self._cluster.members.remove(replica)
         other.members.append(replica)
-        await self._primacy.insist(f"forget {replica.key}")
+        await self._primacy.insist(f"server forget {replica.key}")
         self._become_clone(replica, other.rightful)
         await self._primacy.insist(f"discover {replica.key}")
         await self.held()

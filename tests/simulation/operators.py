@@ -113,7 +113,7 @@ class Operator:
                 return True
         choices = [
             # An operator who has cut off a branch declares it first.
-            ((commands in self._tried, not commands[0].startswith("split"), place), option)
+            ((commands in self._tried, not commands[0].startswith("cluster split"), place), option)
             for advice in advised
             for place, option in enumerate(advice.options)
             if (commands := _commands(option)) and self._tried.count(commands) < 2 and self._is_sensible(option)
@@ -153,7 +153,7 @@ class Operator:
     def _is_sensible(self, option: Option) -> bool:
         """Return whether an operator would follow an option: give up only what is gone, and keep a deliberate split."""
         commands = [parse(request.command) for request in changes_of(option)]
-        if any(command.name == "upstream remove" for command in commands):
+        if any(command.name == "cluster upstream remove" for command in commands):
             return self._fleet.clusters[0].has_lost_upstream
         if any(isinstance(step, StartServer) for step in option.steps):  # What can be started runs already.
             return False
@@ -161,8 +161,8 @@ class Operator:
         for command in commands:
             server = self._checker.truth.server_named(command.target if ":" in command.target else "")
             is_branch = any(server in cluster.members for cluster in branches)
-            is_kept = command.name == "forget" and server is not None and not server.is_gone
-            if is_kept or (command.name == "split") is not is_branch:
+            is_kept = command.name == "server forget" and server is not None and not server.is_gone
+            if is_kept or (command.name == "cluster split") is not is_branch:
                 return False
         return True
 

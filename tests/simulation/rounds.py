@@ -175,7 +175,7 @@ async def _fail_again(fleet: Fleet) -> None:
     checker, cluster, primacy = fleet.checker, fleet.clusters[0], fleet.workstation
     chance = random.Random(f"last fault {fleet.scenario.seed}")
     for server in (member for member in cluster.members if member.is_gone):
-        await primacy.run(f"forget {server.key}")
+        await primacy.run(f"server forget {server.key}")
     if checker.orders.policies[-1].mode != "act":
         await primacy.insist("policy set fleet --mode act")
     if checker.liveness.may_be_on_hold:

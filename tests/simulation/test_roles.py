@@ -153,7 +153,7 @@ async def primary_returns_empty_in_the_hour_after_a_failover(fleet: Fleet) -> No
 
     assert (await follow_advice(fleet)).startswith("acknowledge")
     await asyncio.sleep(10)
-    assert await follow_advice(fleet) == f"rebuild {emptied.key}"
+    assert await follow_advice(fleet) == f"server rebuild {emptied.key}"
     assert_whole(fleet, set(cluster.members) - {emptied})
 
 
@@ -186,9 +186,9 @@ async def replica_is_promoted_while_all_nodes_are_down(fleet: Fleet) -> None:
 @case(READ_ONLY, Row.RESTARTED)
 async def downtime_ends_as_soon_as_the_restarted_primary_responds(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
-    await run(fleet, f"downtime begin {p.key}")
+    await run(fleet, f"server downtime begin {p.key}")
     await inject(fleet, Action.SHUT_DOWN, p, 8)
-    await run(fleet, f"downtime end {p.key}")
+    await run(fleet, f"server downtime end {p.key}")
     await wait(fleet, 10)
 
     assert_whole(fleet, [p])
@@ -226,7 +226,7 @@ async def record_outlasts_the_journal(fleet: Fleet) -> None:
     await inject(fleet, Action.ADD_REPLICA, fleet.clusters[0].rightful)
     await wait(fleet, 5)
     copied = fleet.clusters[0].members[-1]
-    await run(fleet, f"rebuild {copied.key} --no-wait")
+    await run(fleet, f"server rebuild {copied.key} --no-wait")
     await asyncio.sleep(1)
     await inject(fleet, Action.KILL, copied, 1)
     await wait(fleet, 20)
@@ -234,7 +234,7 @@ async def record_outlasts_the_journal(fleet: Fleet) -> None:
 
     await evict_journal(fleet)
 
-    assert not await fleet.workstation.run(f"rejoin {copied.key}")
+    assert not await fleet.workstation.run(f"server rejoin {copied.key}")
     assert "was not completed" in fleet.workstation.refusal
     p.start()
     await wait(fleet, 10)
@@ -265,12 +265,12 @@ async def replica_is_listed_before_it_acknowledges(fleet: Fleet) -> None:
 async def replica_of_a_strict_cluster_is_forgotten_only_once_it_has_stopped(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     p, r1, r2, r3 = cluster.members
-    assert not await fleet.workstation.run(f"forget {r3.key}")
+    assert not await fleet.workstation.run(f"server forget {r3.key}")
     r3.kill()
     cluster.members.remove(r3)
     fleet.world.servers.remove(r3)
     await wait(fleet, 3)
-    await run(fleet, f"forget {r3.key}")
+    await run(fleet, f"server forget {r3.key}")
     await restart_nodes(fleet)
     await wait(fleet, 10)
     assert (list(roles(fleet)), health_of(fleet).verdict) == (["p", "r1", "r2"], health_pb2.VERDICT_HEALTHY)
@@ -285,8 +285,8 @@ async def branch_that_was_cut_off_on_purpose_becomes_a_cluster(fleet: Fleet) -> 
     p, _, r2 = fleet.clusters[0].members
     await inject(fleet, Action.SPLIT, r2)
     await wait(fleet, 10)
-    assert any(f"primacy split {r2.key} --name" in advice.text for advice in await fleet.workstation.advice())
-    await run(fleet, f"split {r2.key} --name archive")
+    assert any(f"primacy cluster split {r2.key} --name" in advice.text for advice in await fleet.workstation.advice())
+    await run(fleet, f"cluster split {r2.key} --name archive")
     await wait(fleet, 8)
 
     assert (fleet.clusters[1].published, r2.variables.read_only, fleet.clusters[1].lacking_on(r2)) == (r2, False, set())
@@ -296,7 +296,7 @@ async def branch_that_was_cut_off_on_purpose_becomes_a_cluster(fleet: Fleet) -> 
 @case(replace(READ_ONLY, co_primary="r1"))
 async def active_and_passive_co_primary_exchange_their_roles(fleet: Fleet) -> None:
     p, r1, _ = fleet.clusters[0].members
-    await run(fleet, f"partner set {r1.key}")
+    await run(fleet, f"cluster partner set {r1.key}")
     await run(fleet, f"switchover {p.key} --to {r1.key}")
     await wait(fleet, 8)
 
@@ -410,12 +410,12 @@ async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
     p, *replicas = fleet.clusters[0].members
     snapshot = p.data.snapshot()
     await asyncio.sleep(3)
-    await run(fleet, f"downtime begin {p.key}")
+    await run(fleet, f"server downtime begin {p.key}")
     p.kill()
     p.data, p.has_lost_data = snapshot, True
     await inject(fleet, Action.KILL, p, 2)
     await wait(fleet, 3)
-    await run(fleet, f"downtime end {p.key}")
+    await run(fleet, f"server downtime end {p.key}")
     await wait(fleet, 8)
 
     assert p.variables.read_only
@@ -434,7 +434,7 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
     p.data, p.has_lost_data = snapshot, True
     await inject(fleet, Action.KILL, p, 1)
     await wait(fleet, 6)
-    await run(fleet, f"replication start {r1.key}")
+    await run(fleet, f"server replication start {r1.key}")
     await wait(fleet, 6)
     assert roles(fleet) == {"p": "primary", "r1": "diverged", "r2": "replica"}
 
@@ -443,11 +443,11 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
     await run(fleet, f"resume {p.key}")
     await restart_nodes(fleet)
     assert roles(fleet) == {"p": "primary", "r1": "diverged", "r2": "diverged"}
-    assert not await fleet.workstation.run(f"rejoin {r2.key}")
+    assert not await fleet.workstation.run(f"server rejoin {r2.key}")
     assert not await fleet.workstation.run(f"switchover {p.key} --to {r1.key}")
 
     for replica in (r2, r1):
-        await run(fleet, f"rebuild {replica.key}")
+        await run(fleet, f"server rebuild {replica.key}")
     await wait(fleet, 6)
     assert_whole(fleet, [p])
 
@@ -455,17 +455,17 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
 @case(READ_ONLY, Row.SILENT_AT_SETBACK)
 async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
-    await run(fleet, f"replication stop {r1.key}")
+    await run(fleet, f"server replication stop {r1.key}")
     r2.kill()
     snapshot = p.data.snapshot()
-    await run(fleet, f"downtime begin {p.key}")
+    await run(fleet, f"server downtime begin {p.key}")
     await wait(fleet, 3)
     p.kill()
     p.data, p.has_lost_data = snapshot, True
     await inject(fleet, Action.KILL, p, 1)
-    await run(fleet, f"downtime end {p.key}")
+    await run(fleet, f"server downtime end {p.key}")
     await wait(fleet, 6)
-    await run(fleet, f"replication start {r1.key}")
+    await run(fleet, f"server replication start {r1.key}")
     r2.start()
     await run(fleet, f"acknowledge --setback {p.key} --reason lost")
     await wait(fleet, 6)
@@ -503,7 +503,7 @@ async def assert_closed(fleet: Fleet, primaries: Collection[Server]) -> None:
 
 async def open_writes(fleet: Fleet) -> None:
     primary = fleet.clusters[0].rightful
-    await run(fleet, f"read-only {primary.key} off")
+    await run(fleet, f"server read-only {primary.key} off")
     await wait(fleet, 3)
     assert_whole(fleet, [primary])
     assert fleet.world.now_s - fleet.clusters[0].routed_s < 1
@@ -514,7 +514,7 @@ async def closed_primary_starts_writable(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     p = cluster.members[0]
     await run(fleet, "policy set fleet --recover-read-only-primary")
-    await run(fleet, f"read-only {p.key} on --reason moved")
+    await run(fleet, f"server read-only {p.key} on --reason moved")
     await restart_nodes(fleet)
     await assert_closed(fleet, [p])
     routed_s = cluster.routed_s
@@ -524,9 +524,9 @@ async def closed_primary_starts_writable(fleet: Fleet) -> None:
     assert (p.variables.read_only, cluster.routed_s) == (False, routed_s)
     await run(fleet, f"resume {p.key}")
     await assert_closed(fleet, [p])
-    await run(fleet, f"downtime begin {p.key}")
+    await run(fleet, f"server downtime begin {p.key}")
     await inject(fleet, Action.KILL, p, 2)
-    await run(fleet, f"downtime end {p.key}")
+    await run(fleet, f"server downtime end {p.key}")
     await wait(fleet, 6)
     await assert_closed(fleet, [p])
     await open_writes(fleet)
@@ -534,7 +534,7 @@ async def closed_primary_starts_writable(fleet: Fleet) -> None:
 
 async def closed_cluster_changes_its_primary(fleet: Fleet) -> None:
     p, *replicas = fleet.clusters[0].members
-    await run(fleet, f"read-only {p.key} on --reason moved")
+    await run(fleet, f"server read-only {p.key} on --reason moved")
     await assert_closed(fleet, [p])
     await inject(fleet, Action.KILL, p, 4)
     await wait(fleet, 8)
@@ -555,14 +555,14 @@ for flavor in Flavor:
 @case(READ_ONLY, Row.ADOPT, Row.WRITES_CLOSED, node_count=1)
 async def closed_cluster_adopts_a_server_and_rebuilds_a_replica(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
-    await run(fleet, f"read-only {p.key} on --reason moved")
+    await run(fleet, f"server read-only {p.key} on --reason moved")
     await wait(fleet, 2)
     await remove_channel(r1)
     set_read_only(r1, "OFF")
     fleet.checker.on_promoted_by_hand(r1)
     await wait(fleet, 12)
     await run(fleet, "acknowledge --all")
-    await run(fleet, f"rebuild {r2.key}")
+    await run(fleet, f"server rebuild {r2.key}")
     await wait(fleet, 4)
     await assert_closed(fleet, [r1])
     await open_writes(fleet)

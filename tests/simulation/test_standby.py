@@ -79,7 +79,7 @@ def test_no_replica_is_moved_below_a_member_with_errant_transactions(flavor: Fla
         await asyncio.sleep(10)
         assert s1.data.rows - p.data.rows
         assert s2.data.rows <= p.data.rows
-        await fleet.workstation.insist(f"rebuild {s1.key}")
+        await fleet.workstation.insist(f"server rebuild {s1.key}")
 
     run(script, REGIONS, flavor=flavor, standby_site="dc3")
 
@@ -138,7 +138,7 @@ def test_a_lost_region_waits_for_an_operator_and_returns_as_a_standby() -> None:
         fleet.checker.on_fault()
         await asyncio.sleep(10)
         for server in (p, r1):
-            await primacy.insist(f"rebuild {server.key}")
+            await primacy.insist(f"server rebuild {server.key}")
             await asyncio.sleep(10)
         assert await _has_sources(fleet, IN_DR)
 
@@ -156,11 +156,11 @@ def test_a_standby_leaves_and_joins_again_with_its_name() -> None:
 
         for _ in range(2):
             assert await primary_of_dr() == str(p.key)
-            assert await primacy.run("standby unset dr")
+            assert await primacy.run("cluster standby unset dr")
             await asyncio.sleep(2)
             assert await primary_of_dr() == str(s1.key)
             assert [member.subcluster for member in health_of(fleet).members] == ["", ""]
-            assert await primacy.run("standby set dr --of shop")
+            assert await primacy.run("cluster standby set dr --of shop")
             assert await _has_sources(fleet, {"r1": "p", "s1": "p", "s2": "s1"})
             assert len((await primacy.call(PRIMARIES, primary_pb2.ListPrimariesRequest())).primaries) == 1
 
@@ -171,7 +171,7 @@ def test_the_plan_for_an_existing_standby_names_the_servers_that_are_replaced() 
     async def script(fleet: Fleet) -> None:
         _, _, s1, s2 = fleet.clusters[0].members
         primacy = fleet.workstation
-        assert await primacy.run("standby unset dr")
+        assert await primacy.run("cluster standby unset dr")
         await asyncio.sleep(2)
         s1.variables.assign("read_only", "OFF")
         await fleet.application_in("dc3").write(s1.key)
@@ -184,6 +184,6 @@ def test_the_plan_for_an_existing_standby_names_the_servers_that_are_replaced() 
             assert ("already a standby" in effects) == is_plan
             assert all(f"all data of {server.key} is replaced" in effects for server in (s1, s2))
         for server in (s2, s1):
-            await primacy.insist(f"rebuild {server.key}")
+            await primacy.insist(f"server rebuild {server.key}")
 
     run(script, REGIONS, standby_site="dc3", node_count=1)

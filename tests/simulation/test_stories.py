@@ -142,7 +142,7 @@ def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> No
     [
         ("setting set recoveries off", "setting set recoveries on"),
         ("pause p.dc1:3306", "resume"),
-        ("downtime begin p.dc1:3306", "downtime end"),
+        ("server downtime begin p.dc1:3306", "server downtime end"),
         ("policy set fleet --mode advise", "policy set fleet --mode act"),
     ],
 )
@@ -200,7 +200,7 @@ def test_later_write_on_a_replica_is_no_loss_of_the_switchover() -> None:
         fleet.checker.on_fault()
         await asyncio.sleep(10)
         assert "has writes that the primary lacks" in " ".join(status(fleet).split())
-        await fleet.workstation.insist(f"rebuild {former.key}")
+        await fleet.workstation.insist(f"server rebuild {former.key}")
         await asyncio.sleep(10)
         assert "nothing lost." in status(fleet)
 
@@ -313,7 +313,7 @@ def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
 def test_policy_is_set_for_a_cluster_by_its_name() -> None:
     async def script(fleet: Fleet) -> None:
         assert not await fleet.workstation.run("policy set shop --mode advise")
-        assert await fleet.workstation.run(f"name set {fleet.clusters[0].cluster_id} shop")
+        assert await fleet.workstation.run(f"cluster name set {fleet.clusters[0].cluster_id} shop")
         assert await fleet.workstation.run("policy set shop --mode advise")
         await asyncio.sleep(3)
         assert "shop: writes work on p.dc1. There is no automatic failover (the mode is advise)." in status(fleet)
@@ -330,12 +330,14 @@ def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
         assert "To do: wait a few seconds" in status(fleet)
         await asyncio.sleep(15)
         assert "on p.dc1, but protection is reduced. On r2.dc3:3306, the IO thread is stopped." in status(fleet)
-        assert await follow_advice(fleet) == "replication start r2.dc3:3306"
+        assert await follow_advice(fleet) == "server replication start r2.dc3:3306"
         assert status(fleet).startswith("healthy")
 
     run(script, THREE, node_count=1)
 
 
-@pytest.mark.parametrize("command", ["rule set db1:3306 must_not", "policy set shop --observers N --reason x", "mend"])
+@pytest.mark.parametrize(
+    "command", ["server rule set db1:3306 must_not", "policy set shop --observers N --reason x", "mend"]
+)
 def test_wrong_command_in_a_remedy_is_noticed(command: str) -> None:
     assert why_rejected(command)

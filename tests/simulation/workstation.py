@@ -161,7 +161,7 @@ class Workstation:
     async def insist(self, line: str) -> None:
         """Repeat a command until it has done its work, or there is nothing for it to remove."""
         for _ in range(60):
-            if await self.run(line) or (self.exit_code is Exit.NOT_FOUND and line.startswith("downtime end")):
+            if await self.run(line) or (self.exit_code is Exit.NOT_FOUND and line.startswith("server downtime end")):
                 return
             await asyncio.sleep(2)
 
@@ -230,7 +230,7 @@ class Workstation:
         return await self._process.spawn(self.call(api, request))
 
     async def advice(self) -> list[Advice]:
-        """Return what `primacy findings` and `primacy status` advise now, the most severe first."""
+        """Return what `primacy status --full` and `primacy status` advise now, the most severe first."""
         findings = (await self.call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
         advised = (await self.call(HEALTH, health_pb2.AdviseRequest(findings=findings))).advice
         health = await self.call(HEALTH, health_pb2.GetHealthRequest())

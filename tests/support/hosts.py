@@ -81,12 +81,12 @@ class Host:
 
     async def invite(self, *options: str) -> str:
         """Return a new token."""
-        return str((await self.json("invite", "--timeout", "30s", *options))["token"])
+        return str((await self.json("access", "invite", "--timeout", "30s", *options))["token"])
 
     async def login(self, directory: Path, user: str, role: str = "viewer") -> Certificate:
-        """Invite a user, and return the files that `primacy login` has written."""
+        """Invite a user, and return the files that `primacy access login` has written."""
         token = await self.invite("--user", user, "--role", role)
-        done = await primacy("login", str(self.address), "--token", token, "--directory", str(directory))
+        done = await primacy("access", "login", str(self.address), "--token", token, "--directory", str(directory))
         assert done.code == 0, done
         return Certificate(directory / "user.pem", directory / "user.key", directory / "ca.pem")
 

@@ -39,7 +39,7 @@ async def _record(directory: Path) -> dict[str, Any]:
                 done = await primacy(*command.split(), "--nodes", str(node.node))
                 assert done.code == 0, f"{done}{suite.logs()}"
 
-            await run(f"name set {fleet.primary.endpoint} shop")
+            await run(f"cluster name set {fleet.primary.endpoint} shop")
             await run("policy set shop --failure-timeout 8s --reason example")
             await run(f"switchover shop --to {fleet['r1'].endpoint}")
             await run("acknowledge --all --reason example")
@@ -52,7 +52,7 @@ async def _record(directory: Path) -> dict[str, Any]:
 
             await eventually(has_failed_over, within=120, message=suite.logs)
             await run("setting set recoveries off --reason example")
-            await run(f"downtime begin {fleet['r2'].endpoint} --for 2h --reason example")
+            await run(f"server downtime begin {fleet['r2'].endpoint} --for 2h --reason example")
             return await _content(node)
 
 

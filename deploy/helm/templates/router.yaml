@@ -33,7 +33,7 @@ spec:
           command:
             - sh
             - -ec
-            - primacy routing haproxy "$@" >haproxy.cfg; primacy routing haproxy-script >primacy.lua
+            - primacy router haproxy "$@" >haproxy.cfg; primacy router haproxy-script >primacy.lua
             - sh
             {{- range . }}
             - {{ quote . }}

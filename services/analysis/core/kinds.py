@@ -78,7 +78,7 @@ class FindingKind(enum.Enum):
 
 
 class StructureWarning(enum.Enum):
-    """A structure warning of orchestrator, by its name there; only for its API and for `primacy analyze`."""
+    """A structure warning of orchestrator, by its name there; only for its API and for `primacy cluster analyze`."""
 
     NO_LOGGING_REPLICAS = "NoLoggingReplicasStructureWarning"
     NO_FAILOVER_SUPPORT = "NoFailoverSupportStructureWarning"

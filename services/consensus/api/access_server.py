@@ -58,9 +58,7 @@ class AccessServicer(access_pb2_grpc.AccessServiceServicer):
         signer = (await read_registry(self._app, linearizable=True, min_index=0)).get("signer", request.key_id)
         is_of_member = signer is not None and signer.value.member_id in self._trust.member_ids
         if is_of_member or (request.key_id and request.key_id == self._trust.of_api.own_key_id):
-            raise KeyRefused(
-                request.key_id, "it belongs to a member; `primacy consensus remove` ends that one's access"
-            )
+            raise KeyRefused(request.key_id, "it belongs to a member; `primacy node remove` ends that one's access")
         return pb.RevokeCertificateResponse(revocation=await self._put("revocation", request))
 
     async def ListCertificates(self, request: pb.ListCertificatesRequest, context: Any) -> pb.ListCertificatesResponse:

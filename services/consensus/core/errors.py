@@ -84,7 +84,7 @@ class RecoveryUnknown(DomainError):
     recovery_id: str
 
     def __str__(self) -> str:
-        return f"there is no recovery {self.recovery_id}; `primacy recoveries` lists them"
+        return f"there is no recovery {self.recovery_id}; `primacy history` lists them"
 
 
 @dataclass
@@ -243,9 +243,9 @@ class IndexNotApplied(DomainError):
 _AFTER_BLOCKER: Final = {
     ChangeBlocker.NOT_READY: "the leader was elected just now; try again in a moment",
     ChangeBlocker.CHANGE_OPEN: "another membership change is not committed yet; try again in a moment",
-    ChangeBlocker.UNKNOWN_MEMBER: "no member has this id; `primacy consensus members` lists all ids",
+    ChangeBlocker.UNKNOWN_MEMBER: "no member has this id; `primacy node list` lists all ids",
     ChangeBlocker.ALREADY_MEMBER: (
-        "another member has this id, name or endpoint, or it is already a voter; see `primacy consensus members`"
+        "another member has this id, name or endpoint, or it is already a voter; see `primacy node list`"
     ),
     ChangeBlocker.NOT_CAUGHT_UP: (
         "the learner lags behind or its store is unhealthy; wait until it has caught up, or force it and risk a pause"
@@ -288,7 +288,7 @@ class MembersChanged(DomainError):
 _AFTER_TRANSFER: Final = {
     TransferOutcome.NO_TARGET: (
         "no member can take over: it must be ready and caught up, with a healthy store and a preference above 0; "
-        "see `primacy consensus status`"
+        "see `primacy node status`"
     ),
     TransferOutcome.UNFIT_TARGET: "that member is not a voter, is the leader, or has an unhealthy store; choose one",
     TransferOutcome.ALREADY_RUNNING: "another transfer is in progress; wait until it has ended",

@@ -58,7 +58,7 @@ from services.consensus.store.store import StoreOptions, acknowledged_position, 
 
 _PAGES: int = 1_000
 """Number of pages copied at a time; the member can write in between."""
-_BACKUP: Final = "this store is a backup: stop the node and run `primacy consensus recover`"
+_BACKUP: Final = "this store is a backup: stop the node and run `primacy node force-new-group`"
 
 
 def copy_store(url: str, target: Path) -> None:

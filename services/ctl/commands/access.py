@@ -1,73 +1,29 @@
-"""`primacy audit`, `token`, `role` and `invitation`: who changed what, and who may."""
+"""`primacy access token`, `role` and `invitation`: who may call."""
 
 from __future__ import annotations
 
 import secrets
 import uuid
-from datetime import timedelta
-from typing import Annotated, Any, Final
+from collections.abc import Sequence
+from typing import Annotated, Any, Final, TypedDict
 
 import typer
 from primacy.consensus.v1 import access_pb2
-from primacy.consensus.v1 import audit_pb2 as pb
-from primacy.consensus.v1.registry_pb2 import READ_CONSISTENCY_LINEARIZABLE, READ_CONSISTENCY_UNSPECIFIED
+from primacy.consensus.v1.registry_pb2 import READ_CONSISTENCY_LINEARIZABLE, READ_CONSISTENCY_UNSPECIFIED, JoinToken
 
-from services.ctl.arguments import parse_seconds, parse_span
+from services.ctl.arguments import parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
-from services.ctl.client import ACCESS, AUDIT, Suite
+from services.ctl.client import ACCESS
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import good, line, time_text
 from services.ctl.views.access import SHOWN_DIGITS, cancellation_lines, invitation_lines, role_lines, token_lines
-from services.ctl.views.audit import audit_lines
-from services.shared.runtime.clock import utc_now
 from services.shared.runtime.roles import TOKEN_PREFIX
 from services.shared.runtime.trust import token_digest
 
-
-@command()
-async def audit(
-    session: CommandSession,
-    text: Annotated[
-        str,
-        typer.Argument(
-            metavar="TEXT", help="Only calls that contain this text, such as a cluster, HOST:PORT or a setting."
-        ),
-    ] = "",
-    who: Annotated[str, typer.Option(metavar="NAME", help="Only calls of this person or program.")] = "",
-    method: Annotated[str, typer.Option(metavar="NAME", help="Only this call, such as `SetPolicy`.")] = "",
-    since: Annotated[str, typer.Option(metavar="DURATION", help="Only calls within this time, such as 24h.")] = "",
-    limit: Annotated[int, typer.Option(min=1, max=10_000, help="Maximum number of calls.")] = 20,
-) -> None:
-    """List who changed what, newest last.
-
-    Every call that needs the role operator or admin is recorded, even if it was refused. The name is that of the
-    caller's certificate, token or Unix user; `says` shows a different name in the request. The group keeps records for
-    90 days; `primacy setting set audit.keep DURATION --reason WHY` changes this.
-    """
-    request = pb.ListAuditRecordsRequest(text=text, caller=who, method=method)
-    if since:
-        request.since_time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(since)))
-    records = await newest_records(session.suite, request, limit)
-    session.show(lambda: audit_lines(records), {"records": records})
-
-
-async def newest_records(suite: Suite, request: pb.ListAuditRecordsRequest, limit: int) -> list[pb.AuditRecord]:
-    """Return the newest matching records, newest last."""
-    records: list[pb.AuditRecord] = []
-    while len(records) < limit:
-        request.page_size = min(limit - len(records), 1_000)
-        page = await suite.first(AUDIT.call(lambda stub: stub.ListAuditRecords, request))
-        records += page.records
-        request.page_token = page.next_page_token
-        if not page.next_page_token:
-            break
-    return records[::-1]
-
-
 token = typer.Typer(help="Create, list and revoke bearer tokens.", no_args_is_help=True)
 role = typer.Typer(help="Give roles to certificates, Unix users and people behind a proxy.", no_args_is_help=True)
-invitation = typer.Typer(help="List and cancel the tokens of `primacy invite`.", no_args_is_help=True)
+invitation = typer.Typer(help="List and cancel the tokens of `primacy access invite`.", no_args_is_help=True)
 
 _BYTES: Final = 32
 
@@ -81,6 +37,17 @@ PrincipalArgument = Annotated[
 ReasonOption = Annotated[str, typer.Option(help="The reason, for the record.")]
 
 
+class NewToken(TypedDict):
+    name: str
+    token: str
+    role: str
+    expires: str
+
+
+class CancelledInvitations(TypedDict):
+    join_tokens: Sequence[JoinToken]
+
+
 def origin(reason: str) -> dict[str, Any]:
     """Return the fields with which each request for a change begins."""
     return {"request_id": str(uuid.uuid4()), "owner": requester(), "reason": reason}
@@ -88,7 +55,7 @@ def origin(reason: str) -> dict[str, Any]:
 
 @command(token, "create")
 async def create_token(
-    session: CommandSession,
+    session: CommandSession[NewToken],
     name: NameArgument,
     role: RoleOption = "viewer",
     expires: Annotated[str, typer.Option(metavar="DURATION", help="How long it is valid.")] = "365d",
@@ -112,19 +79,21 @@ async def create_token(
         ),
         line(f"  PRIMACY_CTL_TOKEN={secret}"),
     ]
-    value = {"name": name, "token": secret, "role": stored.role, "expires": stored.expire_time.ToJsonString()}
+    value: NewToken = {"name": name, "token": secret, "role": stored.role, "expires": stored.expire_time.ToJsonString()}
     session.show(lambda: lines, value)
 
 
 @command(token, "list")
-async def list_tokens(session: CommandSession) -> None:
+async def list_tokens(session: CommandSession[access_pb2.ListBearerTokensResponse]) -> None:
     """List the names of tokens with their roles; the tokens themselves are not stored."""
     listed = await session.suite.all(ACCESS, lambda stub: stub.ListBearerTokens, access_pb2.ListBearerTokensRequest())
     session.show(lambda: token_lines(listed.bearer_tokens), listed)
 
 
 @command(token, "revoke")
-async def revoke_token(session: CommandSession, name: NameArgument, reason: ReasonOption = "") -> None:
+async def revoke_token(
+    session: CommandSession[access_pb2.DeleteBearerTokenResponse], name: NameArgument, reason: ReasonOption = ""
+) -> None:
     """Revoke a token; all nodes refuse it within a second."""
     request = access_pb2.DeleteBearerTokenRequest(holder=name, **origin(reason))
     response = await session.suite.leader(ACCESS.call(lambda stub: stub.DeleteBearerToken, request))
@@ -133,7 +102,7 @@ async def revoke_token(session: CommandSession, name: NameArgument, reason: Reas
 
 @command(role, "set")
 async def set_role(
-    session: CommandSession,
+    session: CommandSession[access_pb2.SetRoleBindingResponse],
     principal: PrincipalArgument,
     roles: Annotated[
         list[str], typer.Argument(metavar="ROLE...", help="operator, admin, or operator@PATTERN for some clusters.")
@@ -148,22 +117,26 @@ async def set_role(
 
 
 @command(role, "delete")
-async def delete_role(session: CommandSession, principal: PrincipalArgument, reason: ReasonOption = "") -> None:
-    """Delete the roles of a name. The role in a certificate ends only with `primacy certs revoke`."""
+async def delete_role(
+    session: CommandSession[access_pb2.DeleteRoleBindingResponse],
+    principal: PrincipalArgument,
+    reason: ReasonOption = "",
+) -> None:
+    """Delete the roles of a name. The role in a certificate ends only with `primacy access certs revoke`."""
     request = access_pb2.DeleteRoleBindingRequest(principal=principal, **origin(reason))
     response = await session.suite.leader(ACCESS.call(lambda stub: stub.DeleteRoleBinding, request))
     session.show(lambda: [line(good("Deleted"), f" the roles of {response.role_binding.principal}.")], response)
 
 
 @command(role, "list")
-async def list_roles(session: CommandSession) -> None:
-    """List the names that have roles; `primacy certs list` shows the roles in certificates."""
+async def list_roles(session: CommandSession[access_pb2.ListRoleBindingsResponse]) -> None:
+    """List the names that have roles; `primacy access certs list` shows the roles in certificates."""
     listed = await session.suite.all(ACCESS, lambda stub: stub.ListRoleBindings, access_pb2.ListRoleBindingsRequest())
     session.show(lambda: role_lines(listed.role_bindings), listed)
 
 
 @command(invitation, "list")
-async def list_invitations(session: CommandSession) -> None:
+async def list_invitations(session: CommandSession[access_pb2.ListJoinTokensResponse]) -> None:
     """List the invitations that have not expired."""
     listed = await _invitations(session)
     session.show(lambda: invitation_lines(listed.join_tokens), listed)
@@ -171,8 +144,8 @@ async def list_invitations(session: CommandSession) -> None:
 
 @command(invitation, "cancel")
 async def cancel_invitation(
-    session: CommandSession,
-    invitation_id: Annotated[str, typer.Argument(metavar="ID", help="From `primacy invitation list`.")] = "",
+    session: CommandSession[CancelledInvitations],
+    invitation_id: Annotated[str, typer.Argument(metavar="ID", help="From `primacy access invitation list`.")] = "",
     everything: Annotated[bool, typer.Option("--all", help="Cancel all invitations.")] = False,
     reason: ReasonOption = "",
 ) -> None:
@@ -182,7 +155,7 @@ async def cancel_invitation(
     listed = (await _invitations(session, from_leader=True)).join_tokens
     chosen = [entry for entry in listed if everything or invitation_id in (entry.digest, entry.digest[:SHOWN_DIGITS])]
     if not chosen and not everything:
-        raise CtlError(f"`primacy invitation list` has no invitation {invitation_id}", Exit.NOT_FOUND)
+        raise CtlError(f"`primacy access invitation list` has no invitation {invitation_id}", Exit.NOT_FOUND)
     cancelled = []
     for entry in chosen:
         request = access_pb2.DeleteJoinTokenRequest(digest=entry.digest, **origin(reason))
@@ -192,7 +165,7 @@ async def cancel_invitation(
     session.show(lambda: cancellation_lines(cancelled), {"join_tokens": cancelled})
 
 
-async def _invitations(session: CommandSession, *, from_leader: bool = False) -> access_pb2.ListJoinTokensResponse:
+async def _invitations(session: CommandSession[Any], *, from_leader: bool = False) -> access_pb2.ListJoinTokensResponse:
     request = access_pb2.ListJoinTokensRequest(
         consistency=READ_CONSISTENCY_LINEARIZABLE if from_leader else READ_CONSISTENCY_UNSPECIFIED
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, TypedDict
 
 import msgspec
 import tomlkit
@@ -24,8 +24,7 @@ from services.ctl.commands.setup import (
 from services.ctl.enrollment import enroll_file
 from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import short_address
-from services.ctl.output import OutputFormat
-from services.ctl.session import OutputOption, show
+from services.ctl.session import Output, command
 from services.ctl.text import good, line, strong
 from services.shared.runtime.certificates import AGENT, names_in
 from services.shared.runtime.private_files import replace_file
@@ -35,8 +34,15 @@ _UNIT: Final = "primacy-agent.service"
 app = typer.Typer(help="Set up the optional agent of a database host.", no_args_is_help=True)
 
 
-@app.command()
+class JoinedAgent(TypedDict):
+    hosts: list[str]
+    config_file: str
+    started: bool
+
+
+@command(app)
 def join(
+    output: Output[JoinedAgent],
     group: NodeArgument,
     token: TokenOption,
     port: Annotated[
@@ -48,9 +54,8 @@ def join(
     ] = None,
     data_dir: Annotated[Path, typer.Option(help="Directory for the key and the state.")] = Path(DATA_DIR),
     start: Annotated[bool, typer.Option(help=f"Enable and start {_UNIT}, if it is installed.")] = True,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
-    """Add the agent of this host to a group, with a token of `primacy invite --agent`.
+    """Add the agent of this host to a group, with a token of `primacy access invite --agent`.
 
     Run it as root on the database host. It writes /etc/primacy-agent/agent.toml and a certificate, which the group
     renews. When it is repeated without --port and --virtual-ip, the servers in that file are kept.
@@ -86,4 +91,4 @@ def join(
         if started
         else line(f"The agent is not running: `systemctl enable --now {_UNIT}` starts it."),
     ]
-    show(output, lines, {"hosts": hosts, "config_file": str(file), "started": started})
+    output.show(lines, {"hosts": hosts, "config_file": str(file), "started": started})

@@ -1,4 +1,4 @@
-"""`primacy backup`: an archive from which a node can be restored after all nodes were lost."""
+"""`primacy node backup`: an archive from which a node can be restored after all nodes were lost."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ import sqlite3
 import tarfile
 import tempfile
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, TypedDict
 
 import typer
 
 from services.ctl.commands.consensus import run_rescue
 from services.ctl.encrypted_keys import SUFFIX, PassphraseOption, encrypt, has_private_key, read_passphrase
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import OutputFormat
-from services.ctl.session import OutputOption, show
+from services.ctl.session import Output, command
 from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line
 from services.shared.runtime.settings import load_settings
@@ -27,16 +26,23 @@ _LOCAL_STORES: Final = ("discovery.db", "analysis.db")
 """Policies and names belong to cluster ids, and only discovery knows the id of a cluster whose primary has changed."""
 
 
+class Backup(TypedDict):
+    file: str
+    keys: list[str]
+    keys_included: bool
+
+
+@command()
 def backup(
+    output: Output[Backup],
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The new tar archive; must not exist.")],
     passphrase_file: PassphraseOption = None,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Save the configuration, the certificates and the stores of this node, while it runs.
 
     Run it as root on any node. The archive contains the MySQL passwords. Private keys are left out, or encrypted with
-    --passphrase-file. To restore it after all nodes were lost, unpack it, and run `primacy certs restore` and
-    `primacy consensus recover`.
+    --passphrase-file. To restore it after all nodes were lost, unpack it, and run `primacy node restore-keys` and
+    `primacy node force-new-group`.
     """
     passphrase = "" if passphrase_file is None else read_passphrase(passphrase_file)
     config_file = config_path(os.environ)
@@ -53,7 +59,7 @@ def backup(
     lines = [line(good("Wrote"), f" {file}. Keep it on another host, and secret.")]
     if keys and not passphrase:
         lines.append(line("It lacks the private keys: without --passphrase-file, a restore needs new certificates."))
-    show(output, lines, {"file": str(file), "keys": list(map(str, keys)), "keys_included": bool(passphrase)})
+    output.show(lines, {"file": str(file), "keys": list(map(str, keys)), "keys_included": bool(passphrase)})
 
 
 def _add_files(archive: tarfile.TarFile, directory: Path, passphrase: str) -> list[Path]:

@@ -1,11 +1,11 @@
-"""`primacy certs`: the certificates of the group, and a private certificate authority in a directory."""
+"""`primacy access certs` and `authority`, and `node restore-keys`: certificates of the group, and of a directory."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, TypedDict
 
 import typer
 from cryptography import x509
@@ -28,24 +28,41 @@ from services.ctl.commands.setup import file_errors
 from services.ctl.encrypted_keys import PassphraseOption, read_passphrase
 from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import NodeFiles
-from services.ctl.output import OutputFormat
-from services.ctl.session import CommandSession, OutputOption, command, show
+from services.ctl.session import CommandSession, Output, command
 from services.ctl.text import good, line, strong
 from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
 from services.shared.runtime.certificates import AGENT, key_id, names_in
 from services.shared.runtime.roles import Grant, Role
 from services.shared.runtime.values import ALL_SERVICES
 
-app = typer.Typer(
-    help="List and revoke certificates, or sign some with an authority that is on no node.", no_args_is_help=True
-)
+app = typer.Typer(help="List and revoke the certificates of the group.", no_args_is_help=True)
+authority = typer.Typer(help="Sign certificates with an authority that is on no node.", no_args_is_help=True)
 
 _NODE: Final = Grant(Role.NODE)
 DaysOption = Annotated[int, typer.Option(min=1, max=3650, help="Validity of the certificate.")]
 
 
-@app.command()
-def init(directory: DirectoryOption = HERE, output: OutputOption = OutputFormat.TEXT) -> None:
+class NewAuthority(TypedDict):
+    ca_file: str
+
+
+class SignedCertificate(TypedDict):
+    cert_file: str
+    key_file: str
+    ca_file: str
+    role: str
+
+
+class RevokedKeys(TypedDict):
+    key_ids: list[str]
+
+
+class RestoredKeys(TypedDict):
+    keys: list[str]
+
+
+@command(authority)
+def create(output: Output[NewAuthority], directory: DirectoryOption = HERE) -> None:
     """Create a certificate authority; all nodes accept the certificates that it signs. Keep ca.key on a safe host."""
     try:
         Authority.create(directory)
@@ -56,18 +73,21 @@ def init(directory: DirectoryOption = HERE, output: OutputOption = OutputFormat.
     except OSError as error:
         raise unusable(directory, error) from None
     message = line(
-        good("made"), " an authority in ", strong(str(directory)), "; next: primacy certs node NAME --host HOST"
+        good("made"),
+        " an authority in ",
+        strong(str(directory)),
+        "; next: primacy access authority sign-node NAME --host HOST",
     )
-    show(output, [message], {"ca_file": str(directory / "ca.pem")})
+    output.show([message], {"ca_file": str(directory / "ca.pem")})
 
 
-@app.command()
-def node(
+@command(authority)
+def sign_node(
+    output: Output[SignedCertificate],
     name: Annotated[str, typer.Argument(help="Name of the node: the setting NODE of its services.")],
     host: Annotated[list[str] | None, typer.Option(help="Host name or address of the node; repeatable.")] = None,
     days: DaysOption = 365,
     directory: DirectoryOption = HERE,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Sign a certificate for the services of a node, or renew it."""
     issued = _issue(directory, name, (name, *(host or ()), "localhost", "127.0.0.1"), days, _NODE)
@@ -75,30 +95,30 @@ def node(
     files = [issued.cert, issued.key, issued.ca]
     settings = [line(f"  {ALL_SERVICES}{setting}={file}") for setting, file in zip(variables, files, strict=True)]
     heading = line(good("signed"), f" {issued.cert} for {days} days; settings of the node:")
-    show(output, [heading, *settings], _value(issued, _NODE))
+    output.show([heading, *settings], _value(issued, _NODE))
 
 
-@app.command()
-def agent(
+@command(authority)
+def sign_agent(
+    output: Output[SignedCertificate],
     hosts: Annotated[list[str], typer.Argument(metavar="HOST...", help="The database host, as the nodes name it.")],
     days: DaysOption = 365,
     directory: DirectoryOption = HERE,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Sign a certificate for the agent of a database host, or renew it."""
     issued = _issue(directory, f"agent-{hosts[0].replace(':', '-')}", tuple(hosts), days, AGENT)
     files = {"ca_file": issued.ca, "key_file": issued.key, "cert_file": issued.cert}
     heading = line(good("signed"), f" {issued.cert} for {days} days; for the table [tls] of agent.toml:")
-    show(output, [heading, *(line(f'  {key} = "{file}"') for key, file in files.items())], _value(issued, AGENT))
+    output.show([heading, *(line(f'  {key} = "{file}"') for key, file in files.items())], _value(issued, AGENT))
 
 
-@app.command()
-def user(
+@command(authority)
+def sign_user(
+    output: Output[SignedCertificate],
     name: Annotated[str, typer.Argument(help="Name of a user or program.")],
     role: RoleOption = "viewer",
     days: DaysOption = 365,
     directory: DirectoryOption = HERE,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Sign or renew a certificate for a user or program, which contains its role."""
     grant = parse_grant(role)
@@ -108,11 +128,11 @@ def user(
         f"PRIMACY_CTL_TLS_CA_FILE={issued.ca}"
     )
     heading = line(good("signed"), f" {issued.cert} for {days} days, with the role {grant}; settings for `primacy`:")
-    show(output, [heading, line(f"  {files}")], _value(issued, grant))
+    output.show([heading, line(f"  {files}")], _value(issued, grant))
 
 
 @command(app, "list")
-async def list_certificates(session: CommandSession) -> None:
+async def list_certificates(session: CommandSession[access_pb2.ListCertificatesResponse]) -> None:
     """List the certificates that the group has issued, and all that it has revoked.
 
     A certificate of a user or an agent that is listed as valid stays so when the node that signed it is removed.
@@ -123,12 +143,12 @@ async def list_certificates(session: CommandSession) -> None:
 
 @command(app)
 async def revoke(
-    session: CommandSession,
+    session: CommandSession[RevokedKeys],
     certificate: Annotated[
         str,
         typer.Argument(
             metavar="NAME|KEY|FILE",
-            help="A name or a key in `primacy certs list`, or the PEM file of a certificate that it does not list.",
+            help="A name or a key in `primacy access certs list`, or the PEM file of one that it does not list.",
         ),
     ],
     reason: ReasonOption = "",
@@ -136,7 +156,7 @@ async def revoke(
     """Refuse a certificate on all nodes, within a second and for good.
 
     A name stands for the certificates that it has now, so it can get a new one. All certificates for the same key are
-    refused. The certificates of a node end with `primacy consensus remove`.
+    refused. The certificates of a node end with `primacy node remove`.
     """
     holders = _in_file(Path(certificate))
     holders = holders or _selected((await _certificates(session, from_leader=True)).certificates, certificate)
@@ -150,15 +170,15 @@ async def revoke(
     session.show(lambda: lines, {"key_ids": list(holders)})
 
 
-@app.command()
-def restore(
+@command()
+def restore_keys(
+    output: Output[RestoredKeys],
     passphrase_file: PassphraseOption = None,
     new_authority: Annotated[
         bool, typer.Option("--new-authority", help="Create a new root instead; all clients need new certificates.")
     ] = False,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
-    """Give this node keys again, after unpacking a backup and before `primacy consensus recover`."""
+    """Give this node keys again, after unpacking a backup and before `primacy node force-new-group`."""
     if (passphrase_file is not None) == new_authority:
         raise CtlError("give the --passphrase-file of the backup, or else --new-authority", Exit.USAGE)
     with file_errors():
@@ -170,10 +190,12 @@ def restore(
         else:
             keys = files.decrypt_keys(read_passphrase(passphrase_file))
             message = line(good("Decrypted"), f" {', '.join(map(str, keys))}.")
-    show(output, [message], {"keys": list(map(str, keys))})
+    output.show([message], {"keys": list(map(str, keys))})
 
 
-async def _certificates(session: CommandSession, *, from_leader: bool = False) -> access_pb2.ListCertificatesResponse:
+async def _certificates(
+    session: CommandSession[Any], *, from_leader: bool = False
+) -> access_pb2.ListCertificatesResponse:
     request = access_pb2.ListCertificatesRequest(
         consistency=READ_CONSISTENCY_LINEARIZABLE if from_leader else READ_CONSISTENCY_UNSPECIFIED
     )
@@ -202,8 +224,8 @@ def _selected(listed: Sequence[access_pb2.Certificate], text: str) -> dict[str, 
     ]
     if not matching:
         raise CtlError(
-            f"`primacy certs list` has no certificate {text}; for one of `primacy certs user` or of another PKI, "
-            "give its PEM file",
+            f"`primacy access certs list` has no certificate {text}; for one of "
+            "`primacy access authority sign-user` or of another PKI, give its PEM file",
             Exit.NOT_FOUND,
         )
     left = [entry for entry in matching if entry.state != entry.STATE_REVOKED] or matching
@@ -217,12 +239,14 @@ def _issue(directory: Path, name: str, hosts: tuple[str, ...], days: int, grant:
     try:
         return Authority(directory).issue(name, hosts, timedelta(days=days), grant)
     except FileNotFoundError:
-        raise CtlError(f"{directory} has no authority: run `primacy certs init` first", Exit.NOT_FOUND) from None
+        raise CtlError(
+            f"{directory} has no authority: run `primacy access authority create` first", Exit.NOT_FOUND
+        ) from None
     except OSError as error:
         raise unusable(directory, error) from None
 
 
-def _value(certificate: Certificate, grant: Grant) -> dict[str, object]:
+def _value(certificate: Certificate, grant: Grant) -> SignedCertificate:
     return {
         "cert_file": str(certificate.cert),
         "key_file": str(certificate.key),

@@ -8,16 +8,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypedDict
 
 import typer
 from google.protobuf.duration_pb2 import Duration
+from primacy.analysis.v1 import analysis_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.recovery.v1 import topology_pb2 as pb
+from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import (
     ExpectEpochOption,
@@ -47,6 +49,7 @@ class Switch(enum.StrEnum):
     OFF = "off"
 
 
+ChangeSession = CommandSession[recovery_pb2.TopologyChange]
 InstanceArgument = Annotated[str, typer.Argument(metavar="HOST:PORT")]
 SwitchArgument = Annotated[Switch, typer.Argument(metavar="on|off")]
 ChannelOption = Annotated[str, typer.Option(metavar="NAME", help="Replication channel, if there are several.")]
@@ -91,7 +94,7 @@ class Change(OptionGroup):
         """Parse the options; raise `CtlError` if the server or the request id is invalid."""
         return cls(parse_endpoint(instance), plan, full, reason, expect_epoch, parse_request_id(request_id))
 
-    async def run(self, session: CommandSession, request: Any, result: str) -> Exit:
+    async def run(self, session: ChangeSession, request: Any, result: str) -> Exit:
         """Request a change or its plan, show it, and return the exit code.
 
         Args:
@@ -106,7 +109,7 @@ class Change(OptionGroup):
         request.expected_epoch = await expected_epoch(session.suite, self.instance, self.epoch)
         progress = asyncio.create_task(self._show_progress(session))
         try:
-            with continues(f"the change continues if it has started; `primacy recoveries {self.request_id}` shows it"):
+            with continues(f"the change continues if it has started; `primacy history {self.request_id}` shows it"):
                 change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
                 if change.state == change.STATE_RUNNING:  # A repeated request does not wait for its end.
                     async for recovery in follow(session.suite, self.request_id, own_work=True):
@@ -118,7 +121,7 @@ class Change(OptionGroup):
         session.show(lambda: change_lines(change, sentence), change)
         return _EXITS.get(change.state, Exit.REFUSED)
 
-    async def _show_progress(self, session: CommandSession) -> None:
+    async def _show_progress(self, session: ChangeSession) -> None:
         """Show the steps of the change until cancelled. Its record has the id of the request."""
         progress, suite = Progress(session), session.suite
         call = RECOVERY.call(
@@ -132,7 +135,7 @@ class Change(OptionGroup):
 
 
 async def _show_plan(
-    session: CommandSession, request: Any, call: Call[Any], cluster: str, epoch: int | None, *, full: bool
+    session: ChangeSession, request: Any, call: Call[Any], cluster: str, epoch: int | None, *, full: bool
 ) -> Exit:
     if epoch is None:
         lookup = RECOVERY.call(lambda stub: stub.GetEpoch, recovery_pb2.GetEpochRequest(cluster=cluster))
@@ -157,7 +160,7 @@ _MOVED: Final = "{instance} now replicates from {source}."
 @command(timeout=_TIMEOUT)
 async def relocate(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     below: Annotated[str, typer.Option(metavar="HOST:PORT", help="Move it below this server.")] = "",
     replicas: Annotated[
         bool, typer.Option("--replicas", help="With --below: move its replicas instead; it may be dead.")
@@ -217,7 +220,7 @@ async def relocate(
 
 
 @command(timeout=_TIMEOUT)
-async def read_only(change: Change, session: CommandSession, value: SwitchArgument) -> Exit:
+async def read_only(change: Change, session: ChangeSession, value: SwitchArgument) -> Exit:
     """Make a server read-only (on) or writable (off).
 
     On the primary, this closes or opens the writes of its cluster: they stay closed after a restart, a failover or a
@@ -231,7 +234,7 @@ async def read_only(change: Change, session: CommandSession, value: SwitchArgume
 @command(timeout=_TIMEOUT)
 async def semi_sync(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     source: Annotated[Switch | None, typer.Option(help="As source: wait for acknowledgements of replicas.")] = None,
     replica: Annotated[Switch | None, typer.Option(help="As replica: acknowledge transactions.")] = None,
 ) -> Exit:
@@ -253,7 +256,7 @@ async def semi_sync(
 @command(timeout=_TIMEOUT)
 async def purge_logs(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     keep_from: Annotated[
         str, typer.Option(metavar="LOG", help="Oldest binary log to keep; default: the oldest that a replica needs.")
     ] = "",
@@ -266,7 +269,7 @@ async def purge_logs(
 @command(timeout=_TIMEOUT)
 async def kill_query(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     connection_id: Annotated[int, typer.Argument(metavar="ID", min=1, help="Id of the session.")],
     whole_session: Annotated[
         bool, typer.Option("--session", help="End the whole session, not only its statement.")
@@ -284,7 +287,7 @@ replication = typer.Typer(help="Start, stop and fix the replication of one repli
 @command(replication, timeout=_TIMEOUT)
 async def start(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
 ) -> Exit:
@@ -296,7 +299,7 @@ async def start(
 @command(replication, timeout=_TIMEOUT)
 async def stop(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     drain: Annotated[bool, typer.Option("--drain", help="Apply all received transactions first.")] = False,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
@@ -309,7 +312,7 @@ async def stop(
 @command(replication, timeout=_TIMEOUT)
 async def restart(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
 ) -> Exit:
@@ -324,7 +327,7 @@ async def restart(
 @command(replication, timeout=_TIMEOUT)
 async def skip(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
 ) -> Exit:
@@ -336,7 +339,7 @@ async def skip(
 @command(replication, timeout=_TIMEOUT)
 async def repoint(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     source: Annotated[str, typer.Option(metavar="HOST:PORT", help="New source; default: the current one.")] = "",
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
@@ -350,16 +353,16 @@ async def repoint(
 
 
 @command(replication, timeout=_TIMEOUT)
-async def detach(change: Change, session: CommandSession, channel: ChannelOption = "") -> Exit:
+async def detach(change: Change, session: ChangeSession, channel: ChannelOption = "") -> Exit:
     """Detach a replica from its source in a way that `reattach` can undo."""
-    result = "{instance} is detached; `primacy replication reattach {instance}` undoes this."
+    result = "{instance} is detached; `primacy server replication reattach {instance}` undoes this."
     return await change.run(session, pb.DetachRequest(channel=channel or None), result)
 
 
 @command(replication, timeout=_TIMEOUT)
 async def reattach(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
 ) -> Exit:
@@ -371,7 +374,7 @@ async def reattach(
 @command(replication, timeout=_TIMEOUT)
 async def delay(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     duration: Annotated[str, typer.Argument(metavar="DURATION")],
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
@@ -388,7 +391,7 @@ async def delay(
 @command(replication, timeout=_TIMEOUT)
 async def gtid(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     value: SwitchArgument,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
@@ -401,18 +404,15 @@ async def gtid(
 
 
 @command(replication, timeout=_TIMEOUT)
-async def reset(change: Change, session: CommandSession, channel: ChannelOption = "") -> Exit:
+async def reset(change: Change, session: ChangeSession, channel: ChannelOption = "") -> Exit:
     """Remove the source with its account and all settings; this cannot be undone."""
     request = pb.ResetReplicaRequest(channel=channel or None)
     return await change.run(session, request, "The replication channel of {instance} was removed.")
 
 
-cluster_gtid = typer.Typer(help="Switch a whole cluster to GTIDs.", no_args_is_help=True)
-
-
-@command(cluster_gtid, timeout="30s")
-async def enable(
-    session: CommandSession,
+@command(timeout="30s")
+async def enable_gtid(
+    session: ChangeSession,
     cluster: ClusterArgument,
     observe: Annotated[
         str, typer.Option(metavar="DURATION", help="MySQL: how long to watch for statements that GTIDs forbid.")
@@ -461,7 +461,7 @@ async def enable(
             progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING and step.wait)
     result = f"All members of {cluster} now use GTIDs."
     if check_only:
-        result = f"The members keep counting unsafe statements; `primacy gtid enable {cluster}` continues."
+        result = f"The members keep counting unsafe statements; `primacy cluster enable-gtid {cluster}` continues."
     session.show(lambda: change_lines(change, result), change)
     return _EXITS.get(change.state, Exit.REFUSED)
 
@@ -469,8 +469,15 @@ async def enable(
 errant = typer.Typer(help="List, export or inject transactions that the primary lacks.", no_args_is_help=True)
 
 
-@command(errant, timeout="5s")
-async def show(session: CommandSession, cluster: OnlyClusterArgument = "") -> Exit:
+class ErrantTransactions(TypedDict):
+    """Replicas whose errant transactions are known or may exist, and findings about servers without a source."""
+
+    instances: Sequence[topology_pb2.Instance]
+    findings: Sequence[analysis_pb2.Finding]
+
+
+@command(errant, "list", timeout="5s")
+async def list_errant(session: CommandSession[ErrantTransactions], cluster: OnlyClusterArgument = "") -> Exit:
     """List the instances with errant transactions. Exit code 5 if there are any."""
     request = discovery_pb2.GetTopologyRequest(cluster=cluster)
     snapshot = (await session.suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, request))).snapshot
@@ -491,7 +498,7 @@ command(errant, timeout="30s")(export)
 @command(errant, timeout=_TIMEOUT)
 async def inject(
     change: Change,
-    session: CommandSession,
+    session: ChangeSession,
     only: Annotated[
         str, typer.Option(metavar="GTIDS", help="GTID set to inject; default: all errant transactions.")
     ] = "",
@@ -500,7 +507,7 @@ async def inject(
     """Inject the errant transactions of a replica as empty transactions on the primary.
 
     This only makes the GTID sets equal, so it is for transactions that change no data, such as FLUSH. For all others,
-    and on MariaDB, use `primacy rebuild`.
+    and on MariaDB, use `primacy server rebuild`.
     """
     result = "The primary now has empty transactions for the selected errant transactions of {instance}."
     return await change.run(session, pb.InjectEmptyRequest(gtid_set=only, force=force), result)

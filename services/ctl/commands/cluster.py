@@ -1,4 +1,4 @@
-"""`primacy members`, `pause`, `resume`, `adopt`, `split`, `partner`, `upstream`, `standby` and `forget`: the record."""
+"""`primacy pause`, `resume`, `adopt`, `server forget`, and the commands below `cluster` that change its record."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final
 
 import typer
 from primacy.recovery.v1 import cluster_pb2 as pb
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import (
@@ -18,16 +18,17 @@ from services.ctl.arguments import (
     parse_optional_span,
     parse_request_id,
 )
-from services.ctl.client import CLUSTERS, HEALTH, RECOVERY, expected_epoch
+from services.ctl.client import CLUSTERS, RECOVERY, expected_epoch
 from services.ctl.commands.recoveries import Progress, follow, outcome
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import line, strong
-from services.ctl.views.cluster import declaration_lines, members_lines, standbys_lines
+from services.ctl.views.cluster import declaration_lines, standbys_lines
 
 _RECOVERY_OPEN: Final = "RECOVERY_OPEN"
 _AGAIN_S: Final = 1.0
 
+RecordSession = CommandSession[pb.Declaration]
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 AcceptLossOption = Annotated[
     bool, typer.Option("--accept-loss", help="Give up transactions that the new primary lacks; --plan lists them.")
@@ -41,33 +42,15 @@ UpstreamOption = Annotated[
 ]
 
 
-async def _declare(session: CommandSession, request: Any) -> None:
+async def _declare(session: RecordSession, request: Any) -> None:
     method = request.DESCRIPTOR.name.removesuffix("Request")
     response: Any = await session.suite.leader(CLUSTERS.call(lambda stub: getattr(stub, method), request))
     session.show(lambda: declaration_lines(response.declaration, is_plan=request.validate_only), response.declaration)
 
 
-@command()
-async def members(session: CommandSession, cluster: ClusterArgument) -> None:
-    """Show the role that the record of a cluster gives each member, and whether the cluster is paused."""
-    request = health_pb2.GetHealthRequest(cluster=cluster)
-    health = (await session.suite.leader(HEALTH.call(lambda stub: stub.GetHealth, request))).clusters[0]
-    record = health_pb2.ClusterHealth(
-        cluster_id=health.cluster_id,
-        name=health.name,
-        primary=health.primary,
-        members=health.members,
-        pause=health.pause if health.HasField("pause") else None,
-        partner=health.partner,
-        upstreams=health.upstreams,
-        standbys=health.standbys,
-    )
-    session.show(lambda: members_lines(record), record)
-
-
 @command(timeout="10s")
 async def pause(
-    session: CommandSession,
+    session: RecordSession,
     cluster: ClusterArgument,
     reason: Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the record.")],
     duration: Annotated[
@@ -85,7 +68,7 @@ async def pause(
 
 @command(timeout="30s")
 async def resume(
-    session: CommandSession,
+    session: RecordSession,
     cluster: ClusterArgument,
     accept_loss: AcceptLossOption = False,
     reason: ReasonOption = "",
@@ -103,7 +86,7 @@ async def resume(
 
 @command(timeout="60s")
 async def adopt(
-    session: CommandSession,
+    session: RecordSession,
     instance: Annotated[
         str, typer.Argument(metavar="HOST:PORT", help="The primary, or a member without a running source.")
     ],
@@ -127,7 +110,7 @@ async def adopt(
 
 @command(timeout="30s")
 async def split(
-    session: CommandSession,
+    session: RecordSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member without a source.")],
     name: Annotated[str, typer.Option("--name", metavar="NEW", help="Name of the new cluster.")],
     reason: ReasonOption = "",
@@ -142,7 +125,7 @@ async def split(
 
 @command(partner, "set", timeout="10s")
 async def set_partner(
-    session: CommandSession,
+    session: RecordSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A direct replica of the primary.")],
     reason: ReasonOption = "",
 ) -> None:
@@ -151,15 +134,15 @@ async def set_partner(
     await _declare(session, pb.SetPartnerRequest(cluster=endpoint, instance=endpoint, reason=reason))
 
 
-@command(partner, "clear", timeout="10s")
-async def clear_partner(session: CommandSession, cluster: ClusterArgument, reason: ReasonOption = "") -> None:
+@command(partner, "unset", timeout="10s")
+async def unset_partner(session: RecordSession, cluster: ClusterArgument, reason: ReasonOption = "") -> None:
     """Declare that a cluster has no co-primary."""
     await _declare(session, pb.SetPartnerRequest(cluster=cluster, reason=reason))
 
 
 @command(upstream, "accept", timeout="30s")
 async def accept_upstream(
-    session: CommandSession,
+    session: RecordSession,
     cluster: ClusterArgument,
     channel: UpstreamOption = None,
     password_name: Annotated[
@@ -193,7 +176,7 @@ async def accept_upstream(
 
 @command(upstream, "remove", timeout="30s")
 async def remove_upstream(
-    session: CommandSession,
+    session: RecordSession,
     cluster: ClusterArgument,
     channel: UpstreamOption = None,
     accept_loss: Annotated[
@@ -211,7 +194,7 @@ async def remove_upstream(
 
 @command(standby, "set", timeout="60s")
 async def set_standby(
-    session: CommandSession,
+    session: RecordSession,
     servers: Annotated[
         str, typer.Argument(metavar="STANDBY", help="Another cluster; or a replica, with the servers below it.")
     ],
@@ -272,7 +255,7 @@ async def set_standby(
     return Exit.OK
 
 
-async def _rebuild_member(session: CommandSession, endpoint: str) -> None:
+async def _rebuild_member(session: RecordSession, endpoint: str) -> None:
     """Rebuild a server unless another recovery is open, and show the progress; raise `CtlError` if that fails."""
     request = recovery_pb2.StartRebuildRequest(request_id=parse_request_id(""), instance=endpoint, owner=requester())
     try:
@@ -290,7 +273,7 @@ async def _rebuild_member(session: CommandSession, endpoint: str) -> None:
         raise CtlError(f"{endpoint} was not rebuilt: {recovery.error}; this command continues there", Exit.REFUSED)
 
 
-async def _when_idle(session: CommandSession, request: pb.SetStandbyRequest) -> pb.SetStandbyResponse:
+async def _when_idle(session: RecordSession, request: pb.SetStandbyRequest) -> pb.SetStandbyResponse:
     """Return the response once no recovery is open in the cluster."""
     while True:
         try:
@@ -303,7 +286,7 @@ async def _when_idle(session: CommandSession, request: pb.SetStandbyRequest) -> 
 
 @command(standby, "unset", timeout="60s")
 async def unset_standby(
-    session: CommandSession,
+    session: RecordSession,
     name: Annotated[str, typer.Argument(metavar="STANDBY", help="Name of the standby.")],
     alias: Annotated[
         str, typer.Option("--name", metavar="NEW", help="Name of the new cluster. Default: the same.")
@@ -318,7 +301,7 @@ async def unset_standby(
 
 @command(standby, "show", timeout="30s")
 async def show_standbys(
-    session: CommandSession,
+    session: CommandSession[pb.GetStandbysResponse],
     cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="A cluster, or the name of its standby.")],
 ) -> None:
     """Read the servers, and show what the promotion of each standby would lose."""
@@ -328,10 +311,9 @@ async def show_standbys(
 
 
 @command(timeout="30s")
-async def forget(
-    session: CommandSession,
-    name: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A server; with --cluster, a cluster.")],
-    whole_cluster: Annotated[bool, typer.Option("--cluster", help="Forget all servers of the cluster.")] = False,
+async def forget_server(
+    session: RecordSession,
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
     reason: ReasonOption = "",
     plan: PlanOption = False,
 ) -> None:
@@ -340,9 +322,16 @@ async def forget(
     The server itself is not changed. `primacy discover` adds it again. Exit code 1 if it still replicates from its
     cluster, or is the primary.
     """
-    request = pb.ForgetMembersRequest(reason=reason, validate_only=plan)
-    if whole_cluster:
-        request.cluster = name
-    else:
-        request.instance = parse_endpoint(name)
+    request = pb.ForgetMembersRequest(instance=parse_endpoint(instance), reason=reason, validate_only=plan)
     await _declare(session, request)
+
+
+@command(timeout="30s")
+async def forget_cluster(
+    session: RecordSession, cluster: ClusterArgument, reason: ReasonOption = "", plan: PlanOption = False
+) -> None:
+    """Stop monitoring all servers of a cluster, even its seeds.
+
+    No server is changed. `primacy discover` adds them again.
+    """
+    await _declare(session, pb.ForgetMembersRequest(cluster=cluster, reason=reason, validate_only=plan))

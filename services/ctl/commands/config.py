@@ -1,22 +1,20 @@
-"""`primacy config`: the settings of this node."""
+"""`primacy node config`: the settings of this node."""
 
 from __future__ import annotations
 
 import json
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, TypedDict
 
 import typer
 
-from services.ctl.configuration import mistakes, values
+from services.ctl.configuration import Value, mistakes, values
 from services.ctl.failure import CtlError, Exit
 from services.ctl.orchestrator_file import translate
-from services.ctl.output import OutputFormat
-from services.ctl.session import OutputOption, show
-from services.ctl.text import columns, good, indent, line, strong
+from services.ctl.session import Output, command
+from services.ctl.text import Line, columns, good, indent, line, strong
 from services.shared.runtime.configuration import Mistake
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
 from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path, config_path_to_write
@@ -35,8 +33,28 @@ def _environment(file: Path | None) -> Mapping[str, str]:
     return os.environ if file is None else {**os.environ, CONFIG_VARIABLE: str(file)}
 
 
-@app.command()
-def check(file: FileArgument = None, output: OutputOption = OutputFormat.TEXT) -> None:
+class Mistakes(TypedDict):
+    mistakes: Sequence[Mistake]
+
+
+class Settings(TypedDict):
+    """`settings` is empty if there are mistakes."""
+
+    settings: Sequence[Value]
+    mistakes: Sequence[Mistake]
+
+
+class ImportedSettings(TypedDict):
+    """`commands` set the policy; `skipped` has the reason for each key that was not carried over."""
+
+    file: str
+    commands: Sequence[str]
+    skipped: Mapping[str, str]
+    mistakes: Sequence[Mistake]
+
+
+@command(app)
+def check(output: Output[Mistakes], file: FileArgument = None) -> None:
     """Check the file and the variables as the services would, and name each mistake with its place.
 
     It contacts no service and no server. Exit code 1 if there are mistakes.
@@ -45,33 +63,38 @@ def check(file: FileArgument = None, output: OutputOption = OutputFormat.TEXT) -
     path = config_path(environ)
     if path is None and CONFIG_VARIABLE not in environ:
         raise CtlError(f"{CONFIG_FILE} is missing or not accessible: name a file, or run this as root", Exit.NOT_FOUND)
-    _refuse(mistakes(environ), output)
-    show(output, [line(good("no mistakes"), f" in {path or 'the variables'}")], {"mistakes": []})
+    problems = mistakes(environ)
+    lines = _mistake_lines(problems) or [line(good("no mistakes"), f" in {path or 'the variables'}")]
+    output.show(lines, {"mistakes": problems})
+    if problems:
+        raise typer.Exit(int(Exit.REFUSED))
 
 
-@app.command("show")
+@command(app, "show")
 def show_values(
+    output: Output[Settings],
     file: FileArgument = None,
     defaults: Annotated[bool, typer.Option("--defaults", help="Also list the settings that are not set.")] = False,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Show the value of each setting and where it comes from, without secrets.
 
     These are the values with which the services would start now, in the environment of this command.
     """
     environ = _environment(file)
-    _refuse(mistakes(environ), output)
+    if problems := mistakes(environ):
+        output.show(_mistake_lines(problems), {"settings": [], "mistakes": problems})
+        raise typer.Exit(int(Exit.REFUSED))
     listed = [value for value in values(environ) if defaults or value.origin != "default"]
     rows = [(value.origin, line(strong(value.key), " = ", json.dumps(value.value))) for value in listed]
     lines = columns(rows) or [line("no setting is set; --defaults lists all")]
-    show(output, lines, {"settings": [asdict(value) for value in listed]})
+    output.show(lines, {"settings": listed, "mistakes": []})
 
 
-@app.command("import")
+@command(app, "import")
 def import_file(
+    output: Output[ImportedSettings],
     source: Annotated[Path, typer.Argument(metavar="FILE", help="orchestrator.conf.json.")],
     to: Annotated[Path | None, typer.Option(help=f"File to create. [default: {CONFIG_FILE}]")] = None,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Translate the configuration of orchestrator, before `primacy init`.
 
@@ -101,17 +124,15 @@ def import_file(
     problems = mistakes(_environment(target))
     sections = {
         "Not carried over:": columns([(strong(key), reason) for key, reason in translation.skipped.items()]),
-        "Correct this in the file:": [line(str(problem)) for problem in problems],
-        "When the nodes run, set the policy:": [line(command) for command in translation.commands],
+        "Correct this in the file:": _mistake_lines(problems),
+        "When the nodes run, set the policy:": list(map(line, translation.commands)),
     }
     lines = [line(good("wrote"), f" {target}; `primacy init` completes it")]
     for title, section in sections.items():
         lines += [line(), line(title), *indent(section)] if section else []
-    report = {"file": str(target), "commands": translation.commands, "skipped": translation.skipped}
-    show(output, lines, {**report, "mistakes": [asdict(problem) for problem in problems]})
+    commands, skipped = translation.commands, translation.skipped
+    output.show(lines, {"file": str(target), "commands": commands, "skipped": skipped, "mistakes": problems})
 
 
-def _refuse(found: Sequence[Mistake], output: OutputFormat) -> None:
-    if found:
-        show(output, [line(str(mistake)) for mistake in found], {"mistakes": [asdict(mistake) for mistake in found]})
-        raise typer.Exit(int(Exit.REFUSED))
+def _mistake_lines(problems: Sequence[Mistake]) -> list[Line]:
+    return [line(str(problem)) for problem in problems]

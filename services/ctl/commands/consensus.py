@@ -1,4 +1,4 @@
-"""`primacy consensus`: the Raft group, its members and leader, and the store of one member.
+"""`primacy node`: the Raft group, its members and leader, and the store of one member.
 
 The commands for a store start `python -m services.consensus.rescue`, which does the work.
 """
@@ -6,8 +6,9 @@ The commands for a store start `python -m services.consensus.rescue`, which does
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import typer
 from primacy.consensus.v1 import consensus_pb2 as pb
@@ -19,10 +20,9 @@ from services.ctl.arguments import (
     parse_request_id,
 )
 from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite
-from services.ctl.failure import EXIT_CODES, CtlError, Exit
-from services.ctl.output import OutputFormat
+from services.ctl.failure import CtlError, Exit
 from services.ctl.program import end_as, run_program
-from services.ctl.session import CommandSession, OptionGroup, OutputOption, command
+from services.ctl.session import CommandSession, OptionGroup, Output, command
 from services.ctl.text import line, strong
 from services.ctl.views.consensus import (
     changed_lines,
@@ -33,11 +33,6 @@ from services.ctl.views.consensus import (
 )
 from services.shared.runtime.clock import utc_now
 
-consensus = typer.Typer(
-    help="Inspect and change the Raft group of the nodes.",
-    epilog=EXIT_CODES,
-    no_args_is_help=True,
-)
 MemberArgument = Annotated[str, typer.Argument(metavar="MEMBER", help="A member: its name or its id.")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Make the change even if it was refused as risky.")]
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node, as in its certificate.")]
@@ -114,8 +109,8 @@ async def find_member(suite: Suite, text: str) -> pb.Member:
     return matches[0]
 
 
-@command(consensus, timeout="2s")
-async def status(session: CommandSession) -> Exit:
+@command(timeout="2s")
+async def status(session: CommandSession[pb.GetStatusResponse]) -> Exit:
     """Show the status of the group as seen by its leader.
 
     Shows the leader and its lease, how many voters may still be lost, and for each member its lag, last contact, round
@@ -127,49 +122,57 @@ async def status(session: CommandSession) -> Exit:
     return Exit.WRONG if response.blockers else Exit.OK
 
 
-@command(consensus, timeout="2s")
-async def members(session: CommandSession) -> None:
+class Members(TypedDict):
+    members: Sequence[pb.Member]
+    configuration_index: str
+
+
+@command(timeout="2s")
+async def list_members(session: CommandSession[Members]) -> None:
     """List the members: name, id, kind, endpoints, site, preference."""
     response = await leader_status(session.suite)
-    value = {"members": list(response.members), "configuration_index": str(response.configuration_index)}
+    value: Members = {"members": list(response.members), "configuration_index": str(response.configuration_index)}
     session.show(lambda: member_lines(response.members), value)
 
 
-@command(consensus, timeout="5s")
-async def watch(session: CommandSession) -> None:
+@command(timeout="5s")
+async def watch(session: CommandSession[pb.WatchLeaderResponse]) -> None:
     """Show changes of leader, term and members as seen by one member, until Ctrl-C."""
     async for message in session.suite.watch(GROUP.stream(lambda stub: stub.WatchLeader, pb.WatchLeaderRequest())):
         if not message.progress:
             _show(session, message)
 
 
-def _show(session: CommandSession, message: pb.WatchLeaderResponse) -> None:
+def _show(session: CommandSession[pb.WatchLeaderResponse], message: pb.WatchLeaderResponse) -> None:
     session.show(lambda: [leadership_line(message, utc_now())], message)
 
 
-@command(consensus, timeout="10s")
-async def add(
+@command(timeout="10s")
+async def add_member(
     new: NewMember,
     options: RequestOptions,
-    session: CommandSession,
+    session: CommandSession[pb.AddMemberResponse],
     learner: Annotated[
         bool, typer.Option("--learner", help="Keep it as a learner: it does not become a voter automatically.")
     ] = False,
     force: ForceOption = False,
 ) -> None:
-    """Add a member. It becomes a voter as soon as it has caught up.
+    """Add a member by its endpoints, where `primacy join` is not used.
 
-    Start the new member with PRIMACY_CONSENSUS_MEMBER_ID set to its id, before or after
-    this command.
+    It becomes a voter as soon as it has caught up. Start it with PRIMACY_CONSENSUS_MEMBER_ID set to its id, before or
+    after this command.
     """
     request = pb.AddMemberRequest(member=new.member, auto_promote=not learner, force=force, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.AddMember, request))
     _show_change(session, f"{new.member.name} was added as member {done.member_id}", request, done)
 
 
-@command(consensus, timeout="10s")
-async def promote(
-    options: RequestOptions, session: CommandSession, member: MemberArgument, force: ForceOption = False
+@command(timeout="10s")
+async def promote_learner(
+    options: RequestOptions,
+    session: CommandSession[pb.PromoteMemberResponse],
+    member: MemberArgument,
+    force: ForceOption = False,
 ) -> None:
     """Promote a learner to a voter. Refused until it has caught up."""
     target = await find_member(session.suite, member)
@@ -178,9 +181,12 @@ async def promote(
     _show_change(session, f"{target.name} is now a voter", request, done)
 
 
-@command(consensus, timeout="10s")
+@command(timeout="10s")
 async def remove(
-    options: RequestOptions, session: CommandSession, member: MemberArgument, force: ForceOption = False
+    options: RequestOptions,
+    session: CommandSession[pb.RemoveMemberResponse],
+    member: MemberArgument,
+    force: ForceOption = False,
 ) -> None:
     """Remove a member permanently: its id is never reused. To remove the leader, transfer leadership first."""
     target = await find_member(session.suite, member)
@@ -189,10 +195,10 @@ async def remove(
     _show_change(session, f"{target.name} was removed", request, done)
 
 
-@command(consensus, timeout="10s")
+@command(timeout="10s")
 async def update(
     options: RequestOptions,
-    session: CommandSession,
+    session: CommandSession[pb.UpdateMemberResponse],
     member: MemberArgument,
     raft_endpoint: RaftOption = "",
     api_endpoint: ApiOption = "",
@@ -219,13 +225,13 @@ async def update(
     _show_change(session, f"{target.name} was updated", request, done)
 
 
-def _show_change(session: CommandSession, text: str, request: Any, done: Any) -> None:
+def _show_change(session: CommandSession[Any], text: str, request: Any, done: Any) -> None:
     session.show(lambda: changed_lines(text, done.members, done.warnings, request.validate_only), done)
 
 
-@command(consensus, timeout="15s")
+@command(timeout="15s")
 async def transfer(
-    session: CommandSession,
+    session: CommandSession[pb.TransferLeadershipResponse],
     member: Annotated[
         str, typer.Argument(metavar="MEMBER", help="New leader: name or id; default: the most suitable member.")
     ] = "",
@@ -248,9 +254,9 @@ async def transfer(
     session.show(lambda: [leads_line(done.leader, done.term, plan)], done)
 
 
-@command(consensus, timeout="10s")
+@command(timeout="10s")
 async def raise_version(
-    session: CommandSession,
+    session: CommandSession[pb.RaiseGroupVersionResponse],
     version: Annotated[
         int, typer.Argument(metavar="VERSION", help="Default: the newest that every voter supports.")
     ] = 0,
@@ -274,27 +280,81 @@ StoreOption = Annotated[
 ]
 
 
-@consensus.command()
-def inspect(store: StoreOption = "", output: OutputOption = OutputFormat.TEXT) -> None:
+class StoredMember(TypedDict):
+    member_id: int
+    name: str
+    kind: str
+    raft_endpoint: str
+
+
+class StoreEvent(TypedDict):
+    time_ms: int
+    action: str
+    detail: str
+
+
+class Store(TypedDict):
+    """`rows` has the number of rows by table; `quarantine` is why the store cannot be trusted, else empty."""
+
+    member_id: int
+    group_id: str
+    group_name: str
+    incarnation: str
+    current_term: int
+    voted_for: int
+    last_index: int
+    last_term: int
+    applied_index: int
+    applied_term: int
+    mark_index: int
+    mark_term: int
+    state_digest: str
+    configuration_index: int
+    members: list[StoredMember]
+    rows: dict[str, int]
+    quarantine: str
+    audit: list[StoreEvent]
+
+
+class NewGroup(TypedDict):
+    """The optional fields are present if `recovered`."""
+
+    member_id: int
+    name: str
+    last_index: int
+    last_term: int
+    applied_index: int
+    former_group_id: str
+    former_members: list[StoredMember]
+    quarantine: str
+    recovered: bool
+    term: int
+    group_id: NotRequired[str]
+    incarnation: NotRequired[str]
+    configuration_index: NotRequired[int]
+
+
+@command()
+def inspect(output: Output[Store], store: StoreOption = "") -> None:
     """Show the content of a member's store: last term and index, members, digest. Changes nothing."""
-    run_rescue("inspect", "--output", output.value, store=store)
+    run_rescue("inspect", "--output", output.format.value, store=store)
 
 
-@consensus.command()
-def recover(
+@command()
+def force_new_group(
+    output: Output[NewGroup],
     store: StoreOption = "",
     i_accept_loss: Annotated[
         bool, typer.Option("--i-accept-loss", help="Do it, and accept the loss of data that only the lost members had.")
     ] = False,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Make a stopped node the only one of a new group, after a majority was lost for good.
 
-    Use the surviving store with the highest last term and index (`primacy consensus inspect`), or else a backup.
+    Use the surviving store with the highest last term and index (`primacy node inspect`), or else a backup.
     Without --i-accept-loss it only shows what it would do. The new group publishes primaries only after reading the
     servers, and starts with automatic recovery off. The old nodes cannot reconnect by accident.
     """
-    run_rescue("recover", "--output", output.value, *(["--i-accept-loss"] if i_accept_loss else []), store=store)
+    run_rescue("recover", "--output", output.format.value, *(["--i-accept-loss"] if i_accept_loss else []), store=store)
 
 
 def run_rescue(*arguments: str, store: str = "", quiet: bool = False) -> None:

@@ -8,7 +8,7 @@ import time
 import webbrowser
 from html import escape
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, TypedDict
 from urllib.parse import quote
 
 import typer
@@ -22,9 +22,13 @@ _READ_S: Final = 3.0
 """How long a browser may take to read the page that leads it to the console."""
 
 
+class Console(TypedDict):
+    url: str
+
+
 @command()
 async def console(
-    session: CommandSession,
+    session: CommandSession[Console],
     browser: Annotated[bool, typer.Option(help="Open a browser; otherwise only print the address.")] = True,
 ) -> None:
     """Open the web console in a browser.

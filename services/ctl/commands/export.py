@@ -1,14 +1,14 @@
-"""`primacy errant export`: saves the transactions that only one server has on this machine."""
+"""`primacy server errant export`: saves the transactions that only one server has on this machine."""
 
 from __future__ import annotations
 
 import json
 import re
 import sys
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import ExitStack, aclosing
 from pathlib import Path
-from typing import IO, Annotated, Any
+from typing import IO, Annotated, Required, TypedDict
 
 import typer
 from primacy.recovery.v1 import export_pb2 as pb
@@ -21,8 +21,22 @@ from services.ctl.text import Line, good, line, warn, wrapped
 from services.shared.runtime.private_files import complete_directory, create_private
 
 
+class Export(TypedDict, total=False):
+    """The file `summary.json` of the export, and its directory. Without errant transactions, only their number."""
+
+    transactions: Required[int]
+    server: str
+    primary: str
+    gtid_set: str
+    rows: int
+    statements: int
+    conflicts: int
+    withheld: int
+    directory: str
+
+
 async def export(
-    session: CommandSession,
+    session: CommandSession[Export],
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
     directory: Annotated[Path, typer.Option(metavar="DIR", help="Where to create the export's directory.")] = Path(),
     saved: Annotated[str, typer.Option(metavar="NAME", help="Fetch the export that a rebuild saved on a node.")] = "",
@@ -41,7 +55,8 @@ async def export(
     if path is None:
         session.show(lambda: [line(f"{instance} has no errant transactions")], {"transactions": 0})
     else:
-        summary = {**json.loads((path / "summary.json").read_bytes()), "directory": str(path)}
+        summary: Export = json.loads((path / "summary.json").read_bytes())
+        summary["directory"] = str(path)
         session.show(lambda: _lines(summary), summary)
 
 
@@ -49,7 +64,7 @@ async def _download(suite: Suite, request: pb.ExportErrantRequest, directory: Pa
     stream, failures = EXPORTS.stream(lambda stub: stub.ExportErrant, request), []
     nodes = await known_nodes(suite) if request.saved else await suite.current()
     if not nodes:
-        problem = "no node with a quorum responds, so the primary is not known; see `primacy consensus status`"
+        problem = "no node with a quorum responds, so the primary is not known; see `primacy node status`"
         raise CtlError(problem, Exit.UNAVAILABLE)
     for node in nodes:
         try:
@@ -88,7 +103,7 @@ def _plain(name: str) -> str:
     return name
 
 
-def _lines(summary: Mapping[str, Any]) -> list[Line]:
+def _lines(summary: Export) -> list[Line]:
     total, withheld = summary["transactions"], summary["withheld"]
     review = f"{withheld} transaction(s) with a conflict, or that could not be checked"
     lines = [

@@ -1,77 +1,27 @@
-"""`primacy findings`, `blockers` and `explain`: current problems and what blocks their recovery; `analyze` for a file.
+"""`primacy explain`, `cluster analyze` for a file, and the findings that other commands show.
 
-`analyze` starts `python -m services.analysis.offline`, which has the rules.
+`cluster analyze` starts `python -m services.analysis.offline`, which has the rules.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, Required, TypedDict
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from services.ctl.arguments import OnlyClusterArgument, names_instance, parse_endpoint
-from services.ctl.client import ANALYSIS, HEALTH, RECOVERY, Suite, blocked_findings, leader_first
+from services.ctl.arguments import names_instance, parse_endpoint
+from services.ctl.client import ANALYSIS, HEALTH, Suite, blocked_findings
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
-from services.ctl.session import CommandSession, OutputOption, command
-from services.ctl.text import good, line
-from services.ctl.views.findings import (
-    attempts_lines,
-    blockers_lines,
-    changes_lines,
-    conclusion_lines,
-    explain_lines,
-    findings_lines,
-    is_alarm,
-    is_fresh,
-)
+from services.ctl.session import CommandSession, Output, command
+from services.ctl.views.findings import conclusion_lines, explain_lines
 from services.shared.runtime.clock import utc_now
 
 _ADVISED_AT_ONCE: Final = 100
-
-
-@command()
-async def findings(
-    session: CommandSession,
-    cluster: OnlyClusterArgument = "",
-    advice: Annotated[bool, typer.Option("--advice", help="Also show weaknesses that are not findings.")] = False,
-    changes: Annotated[
-        bool, typer.Option("--changes", help="Instead, show past changes of findings, newest first.")
-    ] = False,
-    everything: Annotated[
-        bool, typer.Option("--all", help="Also show each finding that a lost data centre or a failed primary causes.")
-    ] = False,
-) -> Exit:
-    """List current problems with their causes and remedies.
-
-    The most urgent come first. Exit code 5 if there are any; new findings that may only be a restart or a switchover do
-    not count yet, nor do warnings about servers in downtime. Exit code 4 if there are none but the evidence is old, or
-    if no service responds.
-    """
-    if advice and changes:
-        raise CtlError("--advice and --changes cannot be combined", Exit.USAGE)
-    suite = session.suite
-    if changes:
-        past = await list_changes(suite, cluster)
-        session.show(lambda: changes_lines(past.changes), past)
-        return Exit.OK
-    least = analysis_pb2.SEVERITY_INFO if advice else analysis_pb2.SEVERITY_UNSPECIFIED
-    response = await list_findings(suite, cluster, least)
-    await complete_advice(suite, response.findings)
-    staleness = response.staleness.ToTimedelta() if response.HasField("staleness") else None
-    blocked = await blocked_findings(suite) if response.findings and session.output is OutputFormat.TEXT else []
-    lost = response.lost_data_centers
-    session.show(
-        lambda: findings_lines(response.findings, staleness, utc_now(), blocked, lost, everything=everything), response
-    )
-    if any(map(is_alarm, response.findings)):
-        return Exit.WRONG
-    return Exit.OK if is_fresh(staleness) else Exit.UNAVAILABLE
 
 
 async def list_findings(
@@ -94,48 +44,17 @@ async def complete_advice(suite: Suite, findings: Sequence[analysis_pb2.Finding]
                 finding.advice.CopyFrom(advice)
 
 
-async def list_changes(suite: Suite, cluster: str) -> analysis_pb2.ListChangesResponse:
-    """Return all pages of the changes as one response."""
-    return await suite.all(
-        ANALYSIS,
-        lambda stub: stub.ListChanges,
-        analysis_pb2.ListChangesRequest(cluster=cluster) if cluster else analysis_pb2.ListChangesRequest(),
-    )
+class Explanations(TypedDict):
+    """`blocked_known` is false if no recovery service has responded."""
 
-
-@command()
-async def blockers(
-    session: CommandSession,
-    cluster: OnlyClusterArgument = "",
-    past: Annotated[
-        bool,
-        typer.Option(
-            "--past", help="Instead, show past attempts that were blocked or refused, as recorded by the leader's node."
-        ),
-    ] = False,
-) -> Exit:
-    """List blocked recoveries, and how to unblock them.
-
-    Shows the view of the leader's node, or of another one if that does not respond. Exit code 5 if there are any.
-    """
-    nodes = await leader_first(session.suite)
-    if past:
-        attempts = recovery_pb2.ListAttemptsRequest(cluster=cluster)
-        ended = await session.suite.first(
-            RECOVERY.call(lambda stub: stub.ListAttempts, attempts, passed_on=False), nodes
-        )
-        session.show(lambda: attempts_lines(ended.attempts), ended)
-        return Exit.OK
-    request = recovery_pb2.ListBlockersRequest(cluster=cluster, view=recovery_pb2.BLOCKER_VIEW_FULL)
-    response = await session.suite.first(RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False), nodes)
-    nothing = [line(good("no recovery is blocked"))]
-    session.show(lambda: blockers_lines(response.blocked, utc_now()) or nothing, response)
-    return Exit.WRONG if response.blocked else Exit.OK
+    explanations: Sequence[analysis_pb2.Explanation]
+    blocked: Sequence[recovery_pb2.BlockedFinding]
+    blocked_known: bool
 
 
 @command()
 async def explain(
-    session: CommandSession,
+    session: CommandSession[Explanations],
     subject: Annotated[
         str, typer.Argument(metavar="CLUSTER|HOST:PORT", help="A cluster (id or exact alias) or an instance.")
     ],
@@ -154,7 +73,7 @@ async def explain(
     problems = [finding for explanation in explanations for finding in (explanation.finding, *explanation.others)]
     await complete_advice(session.suite, problems)
     blocked = _about(explanations, await blocked_findings(session.suite))
-    value = {"explanations": explanations, "blocked": blocked or [], "blocked_known": blocked is not None}
+    value: Explanations = {"explanations": explanations, "blocked": blocked or [], "blocked_known": blocked is not None}
     view = explain_lines if full else conclusion_lines
     session.show(lambda: view(explanations, blocked, utc_now()), value)
 
@@ -193,7 +112,33 @@ _OFFLINE: Final = "services.analysis.offline"
 _EXITS: Final = {0: Exit.OK, 2: Exit.USAGE}
 
 
+class Analyzed(TypedDict, total=False):
+    """One line for each finding. One for a weakness has `advice` and `remedy`, and no other optional field."""
+
+    instance: Required[str]
+    description: Required[str]
+    cluster_id: Required[str]
+    code: str
+    orchestrator_code: str
+    actionable: bool
+    structure_warnings: list[str]
+    cluster_alias: str
+    instance_type: str
+    recovery: str
+    registered: bool
+    way_out: str
+    emergencies: list[str]
+    downtimed: bool
+    replicas_downtimed: bool
+    counts: dict[str, Any]
+    replicas: list[str]
+    advice: str
+    remedy: str
+
+
+@command()
 def analyze(
+    output: Output[Analyzed],
     snapshot: Annotated[
         str,
         typer.Option(metavar="FILE", help="File written by `primacy topology --output json`; - for standard input."),
@@ -203,7 +148,6 @@ def analyze(
     ] = False,
     healthy: Annotated[bool, typer.Option("--healthy", help="Also show instances without a finding.")] = False,
     advice: Annotated[bool, typer.Option("--advice", help="Also show weaknesses that are not findings.")] = False,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Analyze a topology in a file, without contacting a node.
 
@@ -213,4 +157,4 @@ def analyze(
     """
     chosen = {"--downtimed": downtimed, "--healthy": healthy, "--advice": advice}
     flags = [flag for flag, wanted in chosen.items() if wanted]
-    end_as(run_program(_OFFLINE, ("--output", output.value, *flags, "--", snapshot)), _EXITS)
+    end_as(run_program(_OFFLINE, ("--output", output.format.value, *flags, "--", snapshot)), _EXITS)

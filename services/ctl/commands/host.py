@@ -1,8 +1,8 @@
-"""`primacy host`: DNS results of the nodes."""
+"""`primacy node dns`: DNS results of the nodes."""
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, TypedDict
 
 import typer
 from primacy.discovery.v1 import discovery_pb2 as pb
@@ -17,7 +17,7 @@ app = typer.Typer(help="Show or clear the DNS results of the nodes.", no_args_is
 
 
 @command(app, "list")
-async def list_hosts(session: CommandSession) -> None:
+async def list_hosts(session: CommandSession[pb.ListNamesResponse]) -> None:
     """List the cached DNS results of a node for the hosts of instances, with their expiry and rejected results.
 
     Each node resolves names itself: select one with --nodes.
@@ -27,7 +27,9 @@ async def list_hosts(session: CommandSession) -> None:
 
 
 @command(app, "resolve")
-async def resolve_host(session: CommandSession, endpoint: Annotated[str, typer.Argument(metavar="HOST:PORT")]) -> Exit:
+async def resolve_host(
+    session: CommandSession[pb.ResolveResponse], endpoint: Annotated[str, typer.Argument(metavar="HOST:PORT")]
+) -> Exit:
     """Resolve a host name on a node now, and check whether the port accepts connections. Exit code 5 if it does not."""
     request = pb.ResolveRequest(instance=parse_endpoint(endpoint), connect=True)
     response = await session.suite.first(DISCOVERY.call(lambda stub: stub.Resolve, request))
@@ -35,9 +37,15 @@ async def resolve_host(session: CommandSession, endpoint: Annotated[str, typer.A
     return Exit.OK if response.connected else Exit.WRONG
 
 
+class ClearedNames(TypedDict):
+    """For each node, the number of cleared names, or its error."""
+
+    nodes: dict[str, str]
+
+
 @command(app, "clear")
 async def clear_hosts(
-    session: CommandSession,
+    session: CommandSession[ClearedNames],
     host: Annotated[str, typer.Argument(metavar="HOST", help="Only this host.", show_default=False)] = "",
 ) -> Exit:
     """Clear the cached DNS result of one host, or of all, on every node. Exit code 5 if some nodes did not respond."""

@@ -1,11 +1,10 @@
-"""`primacy plan` and `preflight`: what a recovery would do, and what would break or delay it.
+"""What a recovery would do, and `primacy preflight`: what would break or delay it.
 
-For a topology in a file, `plan` starts `python -m services.recovery.offline`, which has the planner.
+For a topology in a file, `python -m services.recovery.offline` makes the plan.
 """
 
 from __future__ import annotations
 
-import sys
 from typing import Annotated, Final
 
 import typer
@@ -13,13 +12,13 @@ from google.protobuf import json_format
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.arguments import FullPlanOption, parse_endpoint, parse_instance
+from services.ctl.arguments import parse_endpoint, parse_instance
 from services.ctl.client import ANALYSIS, RECOVERY, Suite
 from services.ctl.commands.findings import complete_advice
+from services.ctl.commands.recoveries import RecoveryOrPlan
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
-from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, command
 from services.ctl.text import enum_word
 from services.ctl.views.plan import DEATHS, plan_lines, preflight_lines, would_break
@@ -35,52 +34,19 @@ KINDS: Final = {
 }
 
 
-@command(timeout="10s")
-async def plan(
-    session: CommandSession,
-    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The instance that is assumed to be dead.")] = "",
-    failed: Annotated[str, typer.Option(metavar="HOST:PORT", help="The same as the argument.")] = "",
-    kind: Annotated[
-        str,
-        typer.Option(metavar="KIND", help=f"{', '.join(KINDS)}; default: the kind that fits if this instance is dead."),
-    ] = "",
-    successor: Annotated[
-        str,
-        typer.Option("--to", "--target", metavar="HOST:PORT", help="For a takeover or switchover: the new primary."),
-    ] = "",
-    snapshot: Annotated[
-        str,
-        typer.Option(
-            metavar="FILE", help="Plan for the topology in a file, without contacting a node; - for standard input."
-        ),
-    ] = "",
-    full: FullPlanOption = False,
+async def show_plan(
+    session: CommandSession[RecoveryOrPlan], instance: str, kind: str = "", successor: str = "", *, full: bool
 ) -> Exit:
-    """Show what a recovery would do, without doing it.
-
-    Shows the candidates with the reason why each is chosen or refused, the steps on each server, and the possible
-    loss. The file for --snapshot is written by `primacy topology --output json`; it may also have a `policy` for the
-    choice (such as {"prevent_cross_region": true}): see PlanningPolicy in recovery.proto. Hooks, stores, and policies
-    that forbid changes of an instance are only known to running nodes. A switchover without --to selects the best
-    replica. Exit code 1 if the request is impossible; 2 if the file is invalid.
-    """
-    named = failed or instance
-    if not named or (failed and instance and failed != instance):
-        raise CtlError("specify one instance, as HOST:PORT or with --failed", Exit.USAGE)
-    if kind and kind not in KINDS:
-        raise CtlError(f"unknown kind {kind!r}; use one of {', '.join(KINDS)}", Exit.USAGE)
-    if snapshot:
-        _plan_offline(snapshot, named, kind, successor, session.output, full=full)
-        return Exit.OK
+    """Show the plan of a recovery; `kind` is a key of `KINDS`, empty = the one that the death of the instance needs."""
     request = recovery_pb2.PlanRequest(
-        instance=parse_endpoint(named),
+        instance=instance,
         kind=recovery_pb2.RecoveryKind.ValueType(KINDS[kind] if kind else 0),
-        successor=parse_endpoint(successor) if successor else "",
+        successor=successor and parse_endpoint(successor),
     )
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
-    recovery_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
-    session.show(lambda: plan_lines(recovery_plan, held_back, full=full), recovery_plan)
-    return Exit.OK if recovery_plan.successor and not recovery_plan.refusal else Exit.REFUSED
+    plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
+    session.show(lambda: plan_lines(plan, held_back, full=full), {"plan": plan})
+    return Exit.OK if plan.successor and not plan.refusal else Exit.REFUSED
 
 
 async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
@@ -94,21 +60,23 @@ async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
         return ""
 
 
-def _plan_offline(snapshot: str, failed: str, kind: str, successor: str, output: OutputFormat, *, full: bool) -> None:
+def show_offline_plan(
+    session: CommandSession[RecoveryOrPlan], snapshot: str, failed: str, kind: str, successor: str, *, full: bool
+) -> None:
+    """Show a plan as `show_plan` does, for the topology in a file; exit unless there is one."""
     arguments = ["--failed", str(parse_instance(failed)), "--any-target"]
     arguments += ["--kind", kind] if kind else []
     arguments += ["--target", str(parse_instance(successor))] if successor else []
     done = run_program(_OFFLINE, (*arguments, "--", snapshot), capture=True)
-    if done.stdout and output is OutputFormat.JSON:
-        sys.stdout.write(done.stdout)
-    elif done.stdout:
-        Renderer().print(plan_lines(json_format.Parse(done.stdout, recovery_pb2.Plan()), full=full))
+    if done.stdout:
+        plan = json_format.Parse(done.stdout, recovery_pb2.Plan())
+        session.show(lambda: plan_lines(plan, full=full), {"plan": plan})
     end_as(done, _EXITS)
 
 
 @command(timeout="30s")
 async def preflight(
-    session: CommandSession,
+    session: CommandSession[analysis_pb2.PreflightResponse],
     cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member.")],
 ) -> Exit:
     """Show what would break or delay a failover of a cluster, why it matters, and how to fix it.

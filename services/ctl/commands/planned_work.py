@@ -1,4 +1,4 @@
-"""`primacy drain`, `undrain`, `roll`, `add`, `retire` and `drill`: planned work."""
+"""`primacy drain`, `undrain`, `roll`, `add`, `retire` and `cluster drill`: planned work."""
 
 from __future__ import annotations
 
@@ -37,6 +37,7 @@ _LONGEST_CALL_S: Final = 10
 """The longest wait of one call, and so the interval between two reports of progress."""
 _REPEAT: Final = "the progress is recorded: repeat the command to continue"
 
+WorkSession = CommandSession[pb.Progress]
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 ServerArgument = Annotated[str, typer.Argument(metavar="[HOST:PORT]", help="One server; or use --host or --site.")]
 HostOption = Annotated[str, typer.Option("--host", metavar="HOST", help="All servers of this host.")]
@@ -55,7 +56,7 @@ drill = typer.Typer(help="Schedule a switchover, to prove that a promotion works
 class _Work:
     """Repeats the request of a command, and shows each effect and each reason to wait once."""
 
-    def __init__(self, session: CommandSession, wait_timeout: str = "1m", soak_s: float = 0.0) -> None:
+    def __init__(self, session: WorkSession, wait_timeout: str = "1m", soak_s: float = 0.0) -> None:
         self._session = session
         self._limit = wait_timeout
         self._limit_s = parse_seconds(wait_timeout) + soak_s
@@ -113,7 +114,7 @@ def _scope(instance: str, host: str, site: str) -> dict[str, Any]:
 
 @command(timeout="30s")
 async def drain(
-    session: CommandSession,
+    session: WorkSession,
     instance: ServerArgument = "",
     host: HostOption = "",
     site: SiteOption = "",
@@ -147,7 +148,7 @@ async def drain(
 
 @command(timeout="30s")
 async def undrain(
-    session: CommandSession,
+    session: WorkSession,
     instance: ServerArgument = "",
     host: HostOption = "",
     site: SiteOption = "",
@@ -169,7 +170,7 @@ async def undrain(
 
 @command(timeout="30s")
 async def roll(
-    session: CommandSession,
+    session: WorkSession,
     cluster: ClusterArgument,
     words: Annotated[
         list[str] | None,
@@ -260,7 +261,7 @@ async def _run(words: Sequence[str], endpoint: str, output: OutputFormat) -> Non
 
 @command(timeout="60s")
 async def add(
-    session: CommandSession,
+    session: WorkSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A running server without tables.")],
     cluster: Annotated[str, typer.Option("--cluster", metavar="CLUSTER", help="The cluster that it joins.")],
     admin_user: Annotated[
@@ -274,7 +275,7 @@ async def add(
     """Make a blank server a replica of a cluster, without an alarm.
 
     With the login of its administrator, the leader creates primacy's accounts there, and gives MySQL a free server ID
-    and GTIDs. The data is copied as by `primacy rebuild`. The server gets readers when it has caught up.
+    and GTIDs. The data is copied as by `primacy server rebuild`. The server gets readers when it has caught up.
     """
     work = _Work(session, wait_timeout)
     request = pb.AddServerRequest(
@@ -300,7 +301,7 @@ def _password(user: str, file: Path | None) -> str:
 
 @command(timeout="30s")
 async def retire(
-    session: CommandSession,
+    session: WorkSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member of a cluster; it may be dead.")],
     successor: SuccessorOption = "",
     reason: ReasonOption = "",
@@ -324,7 +325,7 @@ async def retire(
 
 @command(drill, "set", timeout="10s")
 async def set_drill(
-    session: CommandSession,
+    session: WorkSession,
     cluster: ClusterArgument,
     at: Annotated[
         str,
@@ -347,7 +348,7 @@ async def set_drill(
     await _Work(session).complete(request)
 
 
-@command(drill, "clear", timeout="10s")
-async def clear_drill(session: CommandSession, cluster: ClusterArgument) -> None:
+@command(drill, "unset", timeout="10s")
+async def unset_drill(session: WorkSession, cluster: ClusterArgument) -> None:
     """Remove the scheduled switchover of a cluster."""
     await _Work(session).complete(pb.SetDrillRequest(cluster=cluster, owner=requester()))

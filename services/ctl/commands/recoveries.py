@@ -1,14 +1,11 @@
-"""`primacy recoveries`, `acknowledge`, `cancel` and `notify`: running and past recoveries, and messages about them."""
+"""`primacy acknowledge`, `cancel` and `node notify`, and how commands follow a recovery."""
 
 from __future__ import annotations
 
 import asyncio
-import enum
 import re
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from datetime import timedelta
-from functools import partial
-from typing import Annotated, Final
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Annotated, Any, Final, TypedDict
 
 import typer
 from primacy.discovery.v1 import discovery_pb2
@@ -26,12 +23,18 @@ from services.ctl.arguments import (
 )
 from services.ctl.client import CLUSTERS, DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import OutputFormat
+from services.ctl.output import PAGE_SIZE
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import Line, bad, good, line, strong, warn
 from services.ctl.views.plan import progress_line
-from services.ctl.views.recoveries import recoveries_lines, recovery_lines, result_lines, summary_lines
-from services.shared.runtime.clock import utc_now
+from services.ctl.views.recoveries import result_lines
+
+
+class RecoveryOrPlan(TypedDict, total=False):
+    """`plan` with --plan. Otherwise `recovery` at its end, or with --no-wait at its start."""
+
+    recovery: pb.Recovery
+    plan: pb.Plan
 
 
 async def follow(suite: Suite, recovery_id: str, *, own_work: bool = False) -> AsyncIterator[pb.Recovery]:
@@ -52,7 +55,7 @@ async def follow(suite: Suite, recovery_id: str, *, own_work: bool = False) -> A
 class Progress:
     """Prints each step of a recovery when it ends, and while it waits for something; no line is printed twice."""
 
-    def __init__(self, session: CommandSession) -> None:
+    def __init__(self, session: CommandSession[Any]) -> None:
         self._session = session
         self._shown: set[tuple[int, Line]] = set()
 
@@ -64,12 +67,12 @@ class Progress:
                 self._session.show_progress(content)
 
 
-async def until_ended(session: CommandSession, recovery_id: str, limit_s: float) -> pb.Recovery:
+async def until_ended(session: CommandSession[RecoveryOrPlan], recovery_id: str, limit_s: float) -> pb.Recovery:
     """Show the progress of a recovery and its result, and return it; raise `CtlError` after the limit."""
     progress = Progress(session)
     still_running = (
         f"recovery {recovery_id} is still running: "
-        f"`primacy recoveries {recovery_id}` shows it, `primacy cancel {recovery_id}` stops it"
+        f"`primacy history {recovery_id}` shows it, `primacy cancel {recovery_id}` stops it"
     )
     try:
         with continues(still_running):
@@ -78,7 +81,7 @@ async def until_ended(session: CommandSession, recovery_id: str, limit_s: float)
                     progress.show(recovery.steps)
     except TimeoutError:
         raise CtlError(still_running, Exit.UNAVAILABLE) from None
-    session.show(lambda: result_lines(recovery), recovery)
+    session.show(lambda: result_lines(recovery), {"recovery": recovery})
     return recovery
 
 
@@ -104,146 +107,36 @@ def outcome(recovery: pb.Recovery) -> Exit:
             return Exit.WRONG
 
 
-async def show_started(session: CommandSession, begun: pb.Recovery, wait_s: float | None) -> Exit:
+async def show_started(session: CommandSession[RecoveryOrPlan], begun: pb.Recovery, wait_s: float | None) -> Exit:
     """Show a recovery that was just started: until its end, at most for `wait_s` seconds; None = only its id."""
     if wait_s is None:
-        watch = f"`primacy recoveries {begun.recovery_id} --watch` shows its progress"
-        session.show(lambda: [line("Recovery ", strong(begun.recovery_id), f" has started; {watch}.")], begun)
+        watch = f"`primacy history {begun.recovery_id} --watch` shows its progress"
+        session.show(
+            lambda: [line("Recovery ", strong(begun.recovery_id), f" has started; {watch}.")], {"recovery": begun}
+        )
         return Exit.OK
     session.show_progress(line("recovery ", strong(begun.recovery_id), " started"))
     return outcome(await until_ended(session, begun.recovery_id, wait_s))
 
 
-_LOOK_AGAIN_S: Final = 1.0
 _ID_LENGTH: Final = 32  # Of a UUID without hyphens.
 _START: Final = re.compile(r"[0-9a-fA-F-]{4,}")
-_SCREEN: Final = 10
-_MOST: Final = 1000  # Recoveries in one answer; the group keeps no more.
 
 
-class State(enum.StrEnum):
-    """State of a recovery."""
-
-    RUNNING = "running"
-    SUCCEEDED = "succeeded"
-    SUCCEEDED_WITH_LOSSES = "succeeded-with-losses"
-    FAILED = "failed"
-    OTHER_PROMOTED = "other-promoted"
-    CANCELLED = "cancelled"
-
-    @property
-    def value_on_the_wire(self) -> pb.Recovery.State.ValueType:
-        """Return the value for requests."""
-        return pb.Recovery.State.Value(f"STATE_{self.name}")
+def may_be_id(text: str) -> bool:
+    """Return whether a text looks like the id of a recovery, or like its first characters."""
+    return _START.fullmatch(text) is not None
 
 
-@command()
-async def recoveries(
-    session: CommandSession,
-    words: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="ID", help="Recovery to show: its id, or the first characters of it."),
-    ] = None,
-    full: Annotated[bool, typer.Option("--full", help="With an id: show the policy, each gate and each step.")] = False,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Continue and show every change.")] = False,
-    cluster: Annotated[
-        str, typer.Option(metavar="CLUSTER", help="Only this cluster: its id, alias or any member.")
-    ] = "",
-    instance: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="Only recoveries in which this instance failed or was promoted.")
-    ] = "",
-    state: Annotated[list[State] | None, typer.Option(help="Only recoveries in this state; repeatable.")] = None,
-    since: Annotated[
-        str, typer.Option(metavar="DURATION", help="Only recoveries started within this time, such as 24h.")
-    ] = "",
-    requested: Annotated[
-        bool | None, typer.Option("--requested/--automatic", help="Only requested, or only automatic, recoveries.")
-    ] = None,
-    unacknowledged: Annotated[
-        bool, typer.Option("--unacknowledged", help="Only recoveries that are not acknowledged.")
-    ] = False,
-    limit: Annotated[
-        int | None, typer.Option(min=1, max=_MOST, help="Maximum number of recoveries; default: 10, in JSON 100.")
-    ] = None,
-) -> Exit:
-    """List recoveries, or show one.
-
-    Newest first. The group keeps the last 1000 that have ended, including failed ones. With an id and --watch, the
-    command ends with the recovery: exit code 0 if it succeeded, 5 if there were losses, 1 if it failed. Recoveries that
-    were refused before they started: `primacy blockers --past`.
-    """
-    recovery_id = _one_id(words or [])
-    request = pb.ListRecoveriesRequest(
-        cluster=cluster,
-        instance=parse_endpoint(instance) if instance else "",
-        states=[choice.value_on_the_wire for choice in state or ()],
-        automatic=None if requested is None else not requested,
-        unacknowledged=unacknowledged,
-        page_size=limit or (_SCREEN if session.output is OutputFormat.TEXT and not watch else 100),
-        view=pb.RECOVERY_VIEW_FULL,
-    )
-    if since:
-        request.since_time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(since)))
-    if recovery_id:
-        return await _show_one(session, await _whole_id(session.suite, recovery_id), watch=watch, full=full)
-    if not watch:
-        records = await list_recoveries(session.suite, request)
-        more = [line("--limit shows older ones")] if len(records) == request.page_size else []
-        session.show(lambda: [*recoveries_lines(records), *more], {"recoveries": records})
-        return Exit.OK
-    async for recovery in changes(session.suite, request):
-        session.show(partial(recoveries_lines, (recovery,)), recovery)
-    return Exit.OK
-
-
-def _one_id(words: list[str]) -> str:
-    """Return the given id, with or without `show` before it; empty = none."""
-    ids = words[1:] if words[:1] == ["show"] else words
-    if len(ids) > 1 or (words and not ids):
-        raise CtlError("specify the id of one recovery: `primacy recoveries ID`", Exit.USAGE)
-    return ids[0] if ids else ""
-
-
-async def _whole_id(suite: Suite, start: str) -> str:
+async def whole_id(suite: Suite, start: str) -> str:
     """Return the id of a recovery, given its first characters; raise `CtlError` if none or several match."""
-    if len(start) >= _ID_LENGTH or not _START.fullmatch(start):
+    if len(start) >= _ID_LENGTH or not may_be_id(start):
         return parse_uuid(start, "ID")
-    known = await list_recoveries(suite, pb.ListRecoveriesRequest(page_size=_MOST))
+    known = await list_recoveries(suite, pb.ListRecoveriesRequest(page_size=PAGE_SIZE))
     matches = [recovery.recovery_id for recovery in known if recovery.recovery_id.startswith(start.lower())]
     if len(matches) != 1:
         raise CtlError(f"{len(matches) or 'no'} recoveries have an id that starts with {start!r}", Exit.NOT_FOUND)
     return matches[0]
-
-
-async def _show_one(session: CommandSession, recovery_id: str, *, watch: bool, full: bool) -> Exit:
-    if not watch:
-        request = pb.GetRecoveryRequest(recovery_id=recovery_id)
-        response = await session.suite.first(RECOVERY.call(lambda stub: stub.GetRecovery, request))
-        _show(session, response.recovery, full=full)
-        return Exit.OK
-    last = pb.Recovery()
-    async for recovery in follow(session.suite, recovery_id):
-        _show(session, recovery, full=full)
-        last = recovery
-    return outcome(last)
-
-
-def _show(session: CommandSession, recovery: pb.Recovery, *, full: bool) -> None:
-    settings = session.suite.settings
-    trace_url = "" if settings is None else settings.trace_url
-    session.show(lambda: recovery_lines(recovery, trace_url) if full else summary_lines(recovery), recovery)
-
-
-async def changes(suite: Suite, request: pb.ListRecoveriesRequest) -> AsyncIterator[pb.Recovery]:
-    """Yield the existing recoveries, oldest first, then each new or changed one; polls once a second."""
-    seen: dict[str, bytes] = {}
-    while True:
-        for recovery in reversed(await list_recoveries(suite, request)):
-            content = recovery.SerializeToString(deterministic=True)
-            if seen.get(recovery.recovery_id) != content:
-                seen[recovery.recovery_id] = content
-                yield recovery
-        await asyncio.sleep(_LOOK_AGAIN_S)
 
 
 async def list_recoveries(suite: Suite, request: pb.ListRecoveriesRequest) -> list[pb.Recovery]:
@@ -251,9 +144,16 @@ async def list_recoveries(suite: Suite, request: pb.ListRecoveriesRequest) -> li
     return list((await suite.first(RECOVERY.call(lambda stub: stub.ListRecoveries, request))).recoveries)
 
 
+class Acknowledged(TypedDict):
+    """`count` is the number of recoveries; `effects` are sentences about anything else."""
+
+    count: int
+    effects: Sequence[str]
+
+
 @command()
 async def acknowledge(
-    session: CommandSession,
+    session: CommandSession[Acknowledged],
     reason: Annotated[str, typer.Option("--reason", "--comment", help="Reason, for the record; required.")],
     target: Annotated[
         str,
@@ -278,7 +178,7 @@ async def acknowledge(
     """Acknowledge recoveries, so that they do not block others.
 
     An acknowledged recovery no longer counts for anti-flapping, as a failed attempt, or for the brake on automatic
-    recoveries. `primacy recoveries ID` shows the name and the reason.
+    recoveries. `primacy history ID` shows the name and the reason.
     """
     request = _request(target, cluster, everything=everything)
     request.owner, request.reason = owner or requester(), reason
@@ -288,26 +188,30 @@ async def acknowledge(
             await session.suite.leader(CLUSTERS.call(lambda stub: stub.ConfirmData, confirmation))
         ).declaration
         await _acknowledge_setback(session, target, request.owner, reason)
-        session.show(lambda: [line(effect) for effect in declaration.effects], declaration)
+        session.show(
+            lambda: [line(effect) for effect in declaration.effects], {"count": 0, "effects": declaration.effects}
+        )
         return
     if setback:
         await _acknowledge_setback(session, target, request.owner, reason)
-        session.show(lambda: [line("The setback of ", strong(target), " was acknowledged.")], {"acknowledged": target})
+        effect = f"The setback of {target} was acknowledged."
+        session.show(lambda: [line(effect)], {"count": 0, "effects": [effect]})
         return
     if request.recovery_id:
-        request.recovery_id = await _whole_id(session.suite, request.recovery_id)
+        request.recovery_id = await whole_id(session.suite, request.recovery_id)
     # Without an ID, a repetition would also acknowledge a recovery that was registered in between.
     call = RECOVERY.call(lambda stub: stub.Acknowledge, request)
     answer = await session.suite.leader(call, is_repeatable=bool(request.recovery_id))
     session.show(
-        lambda: [line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged."))], answer
+        lambda: [line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged."))],
+        {"count": answer.count, "effects": []},
     )
 
 
 _ACKNOWLEDGED: Final = {0: "No recovery was left to acknowledge.", 1: "One recovery was acknowledged."}
 
 
-async def _acknowledge_setback(session: CommandSession, server: str, owner: str, reason: str) -> None:
+async def _acknowledge_setback(session: CommandSession[Any], server: str, owner: str, reason: str) -> None:
     """Clear the finding on every node: each has its own record."""
     request = discovery_pb2.AcknowledgeSetbackRequest(instance=parse_endpoint(server), owner=owner, reason=reason)
     call = DISCOVERY.call(lambda stub: stub.AcknowledgeSetback, request, passed_on=False)
@@ -330,10 +234,8 @@ def _request(target: str, cluster: str, *, everything: bool) -> policy_pb2.Ackno
 
 @command(timeout="30s")
 async def cancel(
-    session: CommandSession,
-    recovery_id: Annotated[
-        str, typer.Argument(metavar="ID", help="Id of a recovery; `primacy recoveries` lists them.")
-    ],
+    session: CommandSession[RecoveryOrPlan],
+    recovery_id: Annotated[str, typer.Argument(metavar="ID", help="Id of a recovery; `primacy history` lists them.")],
     reason: ReasonOption = "",
     wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "1m",
@@ -345,10 +247,12 @@ async def cancel(
     """
     wait_s = parse_seconds(wait_timeout)
     request = pb.CancelRecoveryRequest(owner=requester(), reason=reason)
-    request.recovery_id = await _whole_id(session.suite, recovery_id)
+    request.recovery_id = await whole_id(session.suite, recovery_id)
     recovery = (await session.suite.leader(RECOVERY.call(lambda stub: stub.CancelRecovery, request))).recovery
     if not wait:
-        session.show(lambda: [line("Recovery ", strong(recovery.recovery_id), " is being rolled back.")], recovery)
+        session.show(
+            lambda: [line("Recovery ", strong(recovery.recovery_id), " is being rolled back.")], {"recovery": recovery}
+        )
         return Exit.OK
     ended = await until_ended(session, recovery.recovery_id, wait_s)
     return Exit.OK if ended.state == pb.Recovery.STATE_CANCELLED else Exit.WRONG
@@ -357,34 +261,52 @@ async def cancel(
 notify = typer.Typer(help="Test the messages that report recoveries to people.", no_args_is_help=True)
 
 
+class Delivery(TypedDict):
+    """`error` is empty if the target has accepted the message. A node that did not respond has only that."""
+
+    node: str
+    target: str
+    clusters: str
+    severity: str
+    error: str
+
+
+class Deliveries(TypedDict):
+    results: list[Delivery]
+
+
 @command(notify, "test", timeout="40s")
-async def send_test(session: CommandSession) -> Exit:
+async def send_test(session: CommandSession[Deliveries]) -> Exit:
     """Send a test message from each node to each of its targets.
 
     Targets are in the setting recovery.notify. Exit code 5 if a target did not accept the message.
     """
     call = NOTIFICATIONS.call(lambda stub: stub.SendTest, notification_pb2.SendTestRequest())
     answers = await session.suite.every(call, await known_nodes(session.suite))
-    results = [
-        (str(answer.node), result.target, result.clusters, result.severity, result.error)
+    deliveries = [
+        Delivery(
+            node=str(answer.node), target=sent.target, clusters=sent.clusters, severity=sent.severity, error=sent.error
+        )
         for answer in answers
         if answer.value is not None
-        for result in answer.value.results
+        for sent in answer.value.results
     ]
-    unreached = [(str(answer.node), "", "", "", str(answer.error)) for answer in answers if answer.error is not None]
-    names = ("node", "target", "clusters", "severity", "error")
-    deliveries = [dict(zip(names, row, strict=True)) for row in (*results, *unreached)]
+    deliveries += [
+        Delivery(node=str(answer.node), target="", clusters="", severity="", error=str(answer.error))
+        for answer in answers
+        if answer.error is not None
+    ]
     session.show(lambda: _sent_lines(deliveries), {"results": deliveries})
     return Exit.WRONG if any(delivery["error"] for delivery in deliveries) else Exit.OK
 
 
-def _sent_lines(results: Sequence[Mapping[str, str]]) -> list[Line]:
+def _sent_lines(results: Sequence[Delivery]) -> list[Line]:
     if not results:
         return [line(warn("no targets"), ": list them in the setting recovery.notify")]
     return [_sent_line(result) for result in results]
 
 
-def _sent_line(result: Mapping[str, str]) -> Line:
+def _sent_line(result: Delivery) -> Line:
     where = f"{result['node']} {result['target']}"
     if result["error"]:
         return line(bad("failed"), f" {where}: {result['error']}")

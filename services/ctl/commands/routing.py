@@ -1,15 +1,15 @@
-"""`primacy routing`: configurations of load balancers, and those that are gone."""
+"""`primacy router`: configurations of load balancers, and those that are gone."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, TypedDict
 
 import typer
 from primacy.discovery.v1 import discovery_pb2 as pb
-from primacy.recovery.v1.health_pb2 import ForgetRouterRequest
+from primacy.recovery.v1.health_pb2 import ForgetRouterRequest, ForgetRouterResponse
 
 from services.ctl.arguments import parse_seconds
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
@@ -22,12 +22,16 @@ from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
 
-app = typer.Typer(help="Print the configuration of a load balancer, or forget one.", no_args_is_help=True)
+app = typer.Typer(help="Set up the routing of applications through HAProxy, or forget a router.", no_args_is_help=True)
+
+
+class RouterConfiguration(TypedDict):
+    configuration: str
 
 
 @command(app, "haproxy")
 async def haproxy(
-    session: CommandSession,
+    session: CommandSession[RouterConfiguration],
     clusters: Annotated[list[str], typer.Argument(metavar="CLUSTER...", help="Clusters: id, alias or any member.")],
     listen: Annotated[
         str,
@@ -42,7 +46,7 @@ async def haproxy(
     state_file: Annotated[Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")] = STATE_FILE,
     token_file: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="With TLS: where HAProxy reads its token (`primacy token create`)."),
+        typer.Option(metavar="FILE", help="With TLS: where HAProxy reads its token (`primacy access token create`)."),
     ] = None,
     certificate: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Instead of a token: certificate and key, in one PEM file.")
@@ -61,7 +65,7 @@ async def haproxy(
 ) -> None:
     """Print an HAProxy configuration that routes applications to the primary and the replicas of clusters.
 
-    HAProxy also needs the output of `primacy routing haproxy-script`. It then follows the gateways of the nodes, also
+    HAProxy also needs the output of `primacy router haproxy-script`. It then follows the gateways of the nodes, also
     to instances that are added later.
     """
     parse_seconds(max_lag)
@@ -86,8 +90,8 @@ async def haproxy(
         follows_dns=bool(gateway),
     )
     text = configuration(gateways, backends, listen, max_lag, state_file, site)
-    print(json_line({"configuration": text}) if session.output is OutputFormat.JSON else text, end="")
-    print(f"In the directory of this configuration, run: primacy routing haproxy-script > {SCRIPT}", file=sys.stderr)
+    print(json_line(RouterConfiguration(configuration=text)) if session.output is OutputFormat.JSON else text, end="")
+    print(f"In the directory of this configuration, run: primacy router haproxy-script > {SCRIPT}", file=sys.stderr)
 
 
 @command(app, "haproxy-script")
@@ -98,7 +102,7 @@ def haproxy_script() -> None:
 
 @command(app, "forget", timeout="15s")
 async def forget(
-    session: CommandSession,
+    session: CommandSession[ForgetRouterResponse],
     name: Annotated[str, typer.Argument(metavar="ROUTER", help="Its name, as `primacy status` shows it.")],
 ) -> None:
     """Forget an HAProxy that is permanently gone, so that it no longer raises alarms or prevents switchovers.

@@ -1,4 +1,4 @@
-"""`primacy init`, `join`, `invite` and `login`: set up nodes, and admit users."""
+"""`primacy init`, `join`, `access invite` and `access login`: set up nodes, and admit users."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypedDict
 
 import typer
 from cryptography import x509
@@ -31,7 +31,7 @@ from services.ctl.health_check import NOT_SERVING, SERVING
 from services.ctl.node_files import NodeFiles, NodeIdentity, short_address
 from services.ctl.output import OutputFormat
 from services.ctl.render import Renderer
-from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, requester, show
+from services.ctl.session import CommandSession, OptionGroup, Output, OutputOption, command, requester
 from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
 from services.ctl.views.access import SHOWN_DIGITS
@@ -53,9 +53,13 @@ _POLL_S: Final = 0.5
 _SILENT: Final = timedelta(seconds=3)
 """A member without contact to its leader for this long can be replaced."""
 _TOKEN_LIFETIME: Final = "1h"  # noqa: S105  It is no token.
+_REDEEMERS: Final = {"join": "join", "login": "access login", "agent": "agent join"}
+"""The command that redeems each kind of invitation."""
 
 NodeArgument = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the group.")]
-TokenOption = Annotated[str, typer.Option(help="From `primacy init` or `primacy invite`; - reads standard input.")]
+TokenOption = Annotated[
+    str, typer.Option(help="From `primacy init` or `primacy access invite`; - reads standard input.")
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,8 +109,37 @@ class NodeOptions(OptionGroup):
             Renderer().print([line(text)])
 
 
+class NodeSetUp(TypedDict):
+    node: str
+    address: str
+    config_file: str
+    serving: bool
+
+
+class FirstNode(NodeSetUp):
+    accounts_file: str
+    tokens: list[str]
+
+
+class FurtherNode(NodeSetUp):
+    voters: list[str]
+
+
+class NewInvitation(TypedDict):
+    token: str
+    id: str
+    address: str
+    expires: str
+
+
+class Login(TypedDict):
+    name: str
+    variables: dict[str, str]
+
+
 @command()
 def init(
+    output: Output[FirstNode],
     options: NodeOptions,
     seed: Annotated[list[str], typer.Option(metavar="HOST:PORT,...", help="MySQL servers to monitor; repeatable.")],
     account_host: Annotated[
@@ -152,11 +185,10 @@ def init(
         line(""),
         line("Add two nodes within an hour, each with one of these commands:")
         if tokens
-        else line("When it runs, `primacy invite` prints the command for a further node."),
+        else line("When it runs, `primacy access invite` prints the command for a further node."),
         *(line(f"  {_join_command(node.address_text, token)}") for token in tokens),
     ]
-    show(
-        options.output,
+    output.show(
         lines,
         {**_value(files, node, bool(tokens)), "accounts_file": str(files.accounts_file), "tokens": tokens},
     )
@@ -175,6 +207,7 @@ def _found_group(files: NodeFiles, node: NodeIdentity, seeds: Sequence[str], acc
 
 @command()
 def join(
+    output: Output[FurtherNode],
     group: NodeArgument,
     token: TokenOption,
     options: NodeOptions,
@@ -216,7 +249,7 @@ def join(
     lines = [line(strong(node.name), good(" is serving"), f" at {node.address_text}. Voters: {', '.join(voters)}.")]
     if len(voters) == 2:
         lines.append(line("Add a third node: two cannot continue if either is lost."))
-    show(options.output, lines if serving else [_not_started(node)], {**_value(files, node, serving), "voters": voters})
+    output.show(lines if serving else [_not_started(node)], {**_value(files, node, serving), "voters": voters})
 
 
 async def _add_member(
@@ -287,7 +320,7 @@ def _is_lost(peer: consensus_pb2.PeerStatus) -> bool:
 
 @command()
 async def invite(
-    session: CommandSession,
+    session: CommandSession[NewInvitation],
     user: Annotated[str, typer.Option(metavar="NAME", help="Admit this person or program instead of a node.")] = "",
     role: RoleOption = "viewer",
     agent: Annotated[
@@ -299,7 +332,7 @@ async def invite(
 ) -> None:
     """Print the command that adds a node or an agent, or that gives a user a certificate.
 
-    Run it as root on any node. Its token works once; `primacy invitation cancel` ends it early. The token for
+    Run it as root on any node. Its token works once; `primacy access invitation cancel` ends it early. The token for
     a node gives access to the MySQL passwords.
     """
     settings = session.suite.settings
@@ -319,10 +352,10 @@ async def invite(
     address = short_address(settings.address)
     text, place = _join_command(address, token), "on the new node"
     if name:
-        text = f"primacy {'login' if user else 'agent join'} {address} --token {token}"
+        text = f"primacy {_REDEEMERS['login' if user else 'agent']} {address} --token {token}"
         place = f"as {user}" if user else f"as root on {hosts[0]}"
     heading = f"Run this {place}, before {time_text(stored.expire_time)}:"
-    value = {
+    value: NewInvitation = {
         "token": token,
         "id": stored.digest[:SHOWN_DIGITS],
         "address": address,
@@ -353,15 +386,16 @@ async def _invite(suite: Suite, user: str, role: str, expires: str) -> tuple[str
     return invitation.token, (await suite.leader(_STATE.call(lambda stub: stub.CreateJoinToken, request))).join_token
 
 
+@command()
 def login(
+    output: Output[Login],
     group: NodeArgument,
     token: TokenOption,
     directory: Annotated[
         Path, typer.Option("--directory", "-d", file_okay=False, help="Directory for the key and the certificate.")
     ] = Path("~/.config/primacy"),
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
-    """Get a certificate for this machine, with a token of `primacy invite --user`.
+    """Get a certificate for this machine, with a token of `primacy access invite --user`.
 
     The key is created here. The certificate is valid for a year; a new token renews it.
     """
@@ -391,7 +425,7 @@ def login(
         ),
         line(f"  . {shlex.quote(str(profile))}"),
     ]
-    show(output, lines, {"name": name, "variables": variables})
+    output.show(lines, {"name": name, "variables": variables})
 
 
 async def _start(suite: Suite, node: NodeIdentity, options: NodeOptions) -> bool:
@@ -441,7 +475,7 @@ async def _leader_status(suite: Suite) -> consensus_pb2.GetStatusResponse:
         if status.role == consensus_pb2.ROLE_LEADER:
             return status
         await asyncio.sleep(_POLL_S)
-    raise CtlError("the group has no leader; see `primacy consensus status` on one of its nodes", Exit.UNAVAILABLE)
+    raise CtlError("the group has no leader; see `primacy node status` on one of its nodes", Exit.UNAVAILABLE)
 
 
 def _suite(config_file: Path, *nodes: NodeAddress) -> Suite:
@@ -492,7 +526,7 @@ def _join_command(address: str, token: str) -> str:
     return f"primacy join {address} --site SITE --token {token}"
 
 
-def _value(files: NodeFiles, node: NodeIdentity, serving: bool) -> dict[str, object]:
+def _value(files: NodeFiles, node: NodeIdentity, serving: bool) -> NodeSetUp:
     return {"node": node.name, "address": node.address_text, "config_file": str(files.config_file), "serving": serving}
 
 
@@ -509,9 +543,7 @@ def parse_token(token: str, command_name: str) -> Invitation:
     except ValueError as error:
         raise CtlError(f"--token: {error}", Exit.USAGE) from None
     if invitation.command != command_name:
-        raise CtlError(
-            f"--token: this token is for `primacy {invitation.command.replace('agent', 'agent join')}`", Exit.USAGE
-        )
+        raise CtlError(f"--token: this token is for `primacy {_REDEEMERS[invitation.command]}`", Exit.USAGE)
     return invitation
 
 

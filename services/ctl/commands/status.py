@@ -1,16 +1,19 @@
-"""`primacy status`, `wait` and `health`: the health of everything, of the nodes, and of one service."""
+"""`primacy status`, `node wait` and `node health`: the health of everything, of the nodes, and of one service."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Annotated, Final
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Final, NotRequired, TypedDict
 
 import typer
+from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2 as pb
+from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.arguments import OnlyClusterArgument, WaitTimeoutOption, parse_seconds
 from services.ctl.client import (
@@ -18,15 +21,18 @@ from services.ctl.client import (
     GET_STATUS,
     HEALTH,
     Suite,
+    blocked_findings,
+    get_health,
     known_nodes,
     load_ctl_settings,
     open_ctl_channel,
 )
+from services.ctl.commands.findings import complete_advice, list_findings
 from services.ctl.failure import CtlError, Exit
 from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_health, http_health
-from services.ctl.output import OutputFormat, all_pages, json_line
-from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
-from services.ctl.text import enum_code, good, line
+from services.ctl.session import CommandSession, Output, TimeoutOption, command
+from services.ctl.text import Line, enum_code, good, line, section, warn, wrapped
+from services.ctl.views.findings import blockers_lines, findings_lines, other_blockers_lines
 from services.ctl.views.status import (
     NodeStatus,
     health_lines,
@@ -57,30 +63,61 @@ _ABOUT_NODES: Final = (Condition.TYPE_QUORUM, Condition.TYPE_SERVICES)
 _GET_PROBES: Final = DISCOVERY.call(lambda stub: stub.GetDiscoveryStatus, discovery_pb2.GetDiscoveryStatusRequest())
 
 
+class NodeReport(TypedDict):
+    """`health` is by service. `group` is absent, and `error` says why, if its consensus service did not respond."""
+
+    node: str
+    error: str
+    health: Mapping[str, str]
+    group: NotRequired[consensus_pb2.GetStatusResponse]
+
+
+class Status(TypedDict):
+    """`verdict` is the name of a `Verdict`. The optional fields come with --full, unless they could not be read."""
+
+    verdict: str
+    summary: str
+    fleet: pb.FleetHealth
+    clusters: Sequence[pb.ClusterHealth]
+    findings: NotRequired[Sequence[analysis_pb2.Finding]]
+    lost_data_centers: NotRequired[Sequence[analysis_pb2.LostDataCenter]]
+    blocked: NotRequired[Sequence[recovery_pb2.BlockedFinding]]
+    nodes: NotRequired[Sequence[NodeReport]]
+    ignored: NotRequired[Sequence[discovery_pb2.RefusedEndpoint]]
+
+
 @command()
 async def status(
-    session: CommandSession,
+    session: CommandSession[Status],
     cluster: OnlyClusterArgument = "",
     full: Annotated[
-        bool, typer.Option("--full", help="Show every cluster and condition, each node, and ignored endpoints.")
+        bool, typer.Option("--full", help="Show every cluster and condition, findings, blockers, and each node.")
+    ] = False,
+    everything: Annotated[
+        bool,
+        typer.Option("--all", help="As --full, with weaknesses that are no problems, and findings that others cause."),
     ] = False,
 ) -> Exit:
     """Show whether clusters and nodes are healthy.
 
     Shows whether writes work, what was lost, whether each cluster is protected, and what to do. Exit code 0 only if the
-    verdict is healthy; 4 if no node returns a verdict; otherwise 5. With --full, every condition with its evidence, and
-    one line per node: role, term, lease, voters in contact, log committed/applied, services.
+    verdict is healthy; 4 if no node returns a verdict; otherwise 5.
+
+    --full adds every condition with its evidence; all findings, the most urgent first, with their remedies; the
+    blockers of their recoveries; and one line per node: role, term, lease, voters in contact, log committed/applied,
+    services. `primacy explain` shows the evidence for findings.
     """
+    full = full or everything
     suite, failure = session.suite, Exit.WRONG
     try:
-        response = await _get_health(suite, cluster)
+        response = await get_health(suite, cluster)
     except CtlError as error:
         if error.exit_code is not Exit.UNAVAILABLE:
             raise
         response = pb.GetHealthResponse(fleet=pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN, summary=str(error)))
         failure = Exit.UNAVAILABLE
     verdict, summary = verdict_of(response, of_cluster=bool(cluster))
-    value = {
+    value: Status = {
         "verdict": f"VERDICT_{enum_code(pb.Verdict, verdict)}",
         "summary": summary,
         "fleet": response.fleet,
@@ -88,25 +125,46 @@ async def status(
     }
     lines = health_lines(response, utc_now(), of_cluster=bool(cluster), full=full)
     if full:
-        nodes = await asyncio.gather(*(node_status(suite, node) for node in await known_nodes(suite)))
-        value |= {"nodes": [_json(node) for node in nodes], "ignored": ignored_endpoints(nodes)}
-        lines += [*nodes_lines(nodes), *unlisted_nodes_lines(nodes)]
+        problems, nodes = await asyncio.gather(
+            _add_problems(value, suite, cluster, everything=everything), _node_statuses(suite)
+        )
+        value["nodes"], value["ignored"] = [_json(node) for node in nodes], ignored_endpoints(nodes)
+        lines += [*problems, *section("nodes", [*nodes_lines(nodes), *unlisted_nodes_lines(nodes)])]
     session.show(lambda: lines, value)
     return Exit.OK if verdict == pb.VERDICT_HEALTHY else failure
 
 
-async def _get_health(suite: Suite, cluster: str) -> pb.GetHealthResponse:
-    async def get_page(request: pb.GetHealthRequest) -> pb.GetHealthResponse:
-        page = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
-        if request.page_token:
-            page.ClearField("fleet")  # Merging it would repeat the conditions of the group.
-        return page
+async def _add_problems(value: Status, suite: Suite, cluster: str, *, everything: bool) -> list[Line]:
+    """Add the findings and the blocked recoveries to a status, as far as they can be read, and return their lines."""
+    blocked, now = await blocked_findings(suite, cluster), utc_now()
+    if blocked is not None:
+        value["blocked"] = blocked
+    least = analysis_pb2.SEVERITY_INFO if everything else analysis_pb2.SEVERITY_UNSPECIFIED
+    try:
+        response = await list_findings(suite, cluster, least)
+    except CtlError as error:
+        unknown = wrapped([line(warn("findings are unknown"), f": {error}")])
+        return [*unknown, *section("blocked", blockers_lines(blocked, now))]
+    findings, lost = response.findings, response.lost_data_centers
+    await complete_advice(suite, findings)
+    value["findings"], value["lost_data_centers"] = findings, lost
+    staleness = response.staleness.ToTimedelta() if response.HasField("staleness") else None
+    return [
+        *section("findings", findings_lines(findings, staleness, now, blocked, lost, everything=everything)),
+        *section("blocked", other_blockers_lines(findings, blocked or (), now, everything=everything)),
+    ]
 
-    return await all_pages(get_page, pb.GetHealthRequest(cluster=cluster))
+
+async def _node_statuses(suite: Suite) -> list[NodeStatus]:
+    return await asyncio.gather(*(node_status(suite, node) for node in await known_nodes(suite)))
+
+
+class Serving(TypedDict):
+    serving: bool
 
 
 @command()
-async def wait(session: CommandSession, wait_timeout: WaitTimeoutOption = "2m") -> None:
+async def wait(session: CommandSession[Serving], wait_timeout: WaitTimeoutOption = "2m") -> None:
     """Wait until all services of all nodes are serving, and the group has a leader.
 
     Run it before and after you stop a node. Unlike `primacy status`, it ignores the clusters, and accepts nodes of
@@ -135,9 +193,11 @@ async def _problem_of_nodes(suite: Suite) -> str:
     return ""
 
 
-def _json(status: NodeStatus) -> dict[str, object]:
-    group = {"group": status.group} if status.group is not None else {}
-    return {"node": status.node, "error": status.error, "health": status.health, **group}
+def _json(status: NodeStatus) -> NodeReport:
+    report = NodeReport(node=status.node, error=status.error, health=status.health)
+    if status.group is not None:
+        report["group"] = status.group
+    return report
 
 
 async def node_status(suite: Suite, node: NodeAddress) -> NodeStatus:
@@ -161,10 +221,18 @@ async def _healths(suite: Suite, node: NodeAddress) -> list[str]:
     return await asyncio.gather(*map(health_of, Service))
 
 
+class ServiceHealth(TypedDict):
+    endpoint: str
+    name: str
+    state: str
+    serving: bool
+
+
+@command()
 def health(
+    output: Output[ServiceHealth],
     endpoint: Annotated[str, typer.Argument(metavar="HOST:PORT", help="HOST:PORT of the service.")],
     name: Annotated[str, typer.Option(help="A health name, such as primacy.leader; default: the whole process.")] = "",
-    output: OutputOption = OutputFormat.TEXT,
     timeout: TimeoutOption = "2s",
 ) -> None:
     """Check whether a service is serving.
@@ -172,8 +240,7 @@ def health(
     Exit code 0 if it is, 5 if it is not, 3 if the name is unknown, 4 if it does not respond.
     """
     state = asyncio.run(_ask(_parse(endpoint), parse_seconds(timeout), name))
-    value = {"endpoint": endpoint, "name": name, "state": state, "serving": state == SERVING}
-    print(json_line(value) if output is OutputFormat.JSON else state)
+    output.show([line(state)], {"endpoint": endpoint, "name": name, "state": state, "serving": state == SERVING})
     if state != SERVING:
         raise typer.Exit(EXIT_CODES[state])
 

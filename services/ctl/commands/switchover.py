@@ -1,4 +1,4 @@
-"""`primacy switchover`, `failover`, `recover`, `rejoin` and `rebuild`: recoveries that an operator starts."""
+"""`primacy switchover`, `failover`, `server rejoin` and `server rebuild`: recoveries that an operator starts."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import copy
 from typing import Annotated, Any, TypeVar
 
 import typer
+from primacy.consensus.v1 import primary_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2_grpc
 
@@ -26,9 +27,10 @@ from services.ctl.arguments import (
     parse_request_id,
     parse_seconds,
 )
-from services.ctl.client import RECOVERY, Method, expected_epoch
-from services.ctl.commands.recoveries import show_started
-from services.ctl.failure import Exit
+from services.ctl.client import PRIMARIES, RECOVERY, Method, Suite, expected_epoch
+from services.ctl.commands.plan import KINDS, show_offline_plan, show_plan
+from services.ctl.commands.recoveries import RecoveryOrPlan, show_started
+from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import line, strong
 from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
@@ -49,7 +51,7 @@ ExpectSuccessorOption = Annotated[
 
 @command(timeout="10s")
 async def switchover(
-    session: CommandSession,
+    session: CommandSession[RecoveryOrPlan],
     cluster: ClusterArgument,
     successor: Annotated[
         str, typer.Option("--to", metavar="HOST:PORT|NAME", help="The new primary: a direct replica, or a standby.")
@@ -110,16 +112,25 @@ async def switchover(
 
 @command(timeout="10s")
 async def failover(
-    session: CommandSession,
+    session: CommandSession[RecoveryOrPlan],
     cluster: Annotated[
         str,
-        typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or the HOST:PORT of its dead primary."),
+        typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or the HOST:PORT that has failed."),
     ],
     successor: Annotated[
         str,
         typer.Option(
             "--to", metavar="HOST:PORT|NAME", help="The new primary, or a standby; default: the best replica."
         ),
+    ] = "",
+    if_failed: Annotated[
+        bool, typer.Option("--if-failed", help="Only if the server has failed; with --plan, as if it had.")
+    ] = False,
+    snapshot: Annotated[
+        str, typer.Option(metavar="FILE", help="With --plan: for the topology in a file; - for standard input.")
+    ] = "",
+    kind: Annotated[
+        str, typer.Option("--kind", metavar="KIND", help=f"With --plan: for another recovery: {', '.join(KINDS)}.")
     ] = "",
     catch_up: CatchUpOption = "",
     reason: ReasonOption = "",
@@ -132,14 +143,46 @@ async def failover(
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
 ) -> Exit:
-    """Force a failover, whether or not the primary is dead.
+    """Replace a primary without waiting for it, or show the plan for that.
 
     Ignores downtimes and anti-flapping. If the primary responds, it is made read-only first, but the command does not
     wait until its replicas have all its transactions: the possible loss is shown. For a healthy primary, use `primacy
-    switchover`. Exit code 0 if it succeeded, 5 if a replica was lost or another one than --to was promoted, 1 if it
-    failed or was cancelled.
+    switchover`.
+
+    With --if-failed, it is refused unless primacy has found a failure that it can recover. It then starts the recovery
+    that primacy would start itself, also that of a server with replicas below the primary, or of a read-only primary.
+
+    --plan shows why each replica is chosen or refused, the steps, and the possible loss. With --if-failed, it is the
+    plan of the automatic failover, and needs only the role viewer. The file for --snapshot is written by `primacy
+    topology --output json`, and may have a `policy`; hooks and stores are only known to running nodes.
+
+    Exit code 0 if it succeeded, 5 if a replica was lost or another one than --to was promoted, 1 if it failed, was
+    cancelled or is impossible.
     """
     wait_s = parse_seconds(wait_timeout) if wait else None
+    if (snapshot or kind) and not plan:
+        raise CtlError("--snapshot and --kind need --plan", Exit.USAGE)
+    if kind and kind not in KINDS:
+        raise CtlError(f"unknown kind {kind!r}; use one of {', '.join(KINDS)}", Exit.USAGE)
+    if snapshot:
+        show_offline_plan(session, snapshot, cluster, kind, successor, full=full)
+        return Exit.OK
+    if plan and (if_failed or kind):
+        return await show_plan(session, await _failed_server(session.suite, cluster), kind, successor, full=full)
+    if if_failed:
+        if successor or expect_successor:
+            raise CtlError("--if-failed cannot be combined with --to or --expect-successor", Exit.USAGE)
+        recovery = pb.StartRecoveryRequest(
+            request_id=parse_request_id(request_id),
+            catch_up_timeout=parse_optional_span(catch_up),
+            instance=await _failed_server(session.suite, cluster),
+            owner=requester(),
+            reason=reason,
+            skip_hooks=skip_hooks,
+        )
+        recovery.expected_epoch = await expected_epoch(session.suite, recovery.instance, expect_epoch)
+        started = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRecovery, recovery))
+        return await show_started(session, started.recovery, wait_s)
     request = pb.StartFailoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
@@ -159,8 +202,16 @@ async def failover(
     return await _show(session, answer, request.expected_epoch, wait_s, full=full)
 
 
+async def _failed_server(suite: Suite, name: str) -> str:
+    """Return the server that `HOST:PORT` names, or else the published primary of a cluster; or raise `CtlError`."""
+    if ":" in name:
+        return parse_endpoint(name)
+    request = primary_pb2.GetPrimaryRequest(cluster=name, allow_stale=True)
+    return (await suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, request))).primary.endpoint
+
+
 async def _announce_successor(
-    session: CommandSession,
+    session: CommandSession[RecoveryOrPlan],
     method: Method[recovery_pb2_grpc.RecoveryServiceAsyncStub, _RequestT, Any],
     request: _RequestT,
 ) -> None:
@@ -181,7 +232,7 @@ async def _announce_successor(
 
 
 async def _show(
-    session: CommandSession,
+    session: CommandSession[RecoveryOrPlan],
     answer: pb.StartSwitchoverResponse | pb.StartFailoverResponse,
     epoch: int,
     wait_s: float | None,
@@ -192,44 +243,19 @@ async def _show(
         return await show_started(session, answer.recovery, wait_s)
     plan = answer.plan
     if plan.refusal or not plan.successor:
-        session.show(lambda: plan_lines(plan, full=full), plan)
+        session.show(lambda: plan_lines(plan, full=full), {"plan": plan})
         return Exit.REFUSED
     how_to_run = [run_plan_line(epoch, plan.successor)]
-    session.show(lambda: plan_lines(plan, how_to_run=how_to_run, full=full), plan)
+    session.show(lambda: plan_lines(plan, how_to_run=how_to_run, full=full), {"plan": plan})
     return Exit.OK
 
 
 @command(timeout="10s")
-async def recover(
-    session: CommandSession,
-    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The failed primary.")],
-    skip_hooks: SkipHooksOption = False,
-    expect_epoch: ExpectEpochOption = None,
-    wait: WaitOption = True,
-    wait_timeout: WaitTimeoutOption = "10m",
-    request_id: RequestIdOption = "",
-) -> Exit:
-    """Start the recovery of a failed primary.
-
-    The primary must have a finding for which a recovery exists (`primacy findings`); `primacy failover` does not need
-    one. Exit code 0 if it succeeded, 5 if there were losses, 1 if it failed.
-    """
-    limit_s = parse_seconds(wait_timeout)
-    request = pb.StartRecoveryRequest(
-        request_id=parse_request_id(request_id),
-        instance=parse_endpoint(instance),
-        owner=requester(),
-        skip_hooks=skip_hooks,
-    )
-    request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
-    started = (await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRecovery, request))).recovery
-    return await show_started(session, started, limit_s if wait else None)
-
-
-@command(timeout="10s")
 async def rejoin(
-    session: CommandSession,
+    session: CommandSession[RecoveryOrPlan],
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The former primary or lost replica.")],
+    plan: PlanOption = False,
+    full: FullPlanOption = False,
     expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
@@ -237,9 +263,11 @@ async def rejoin(
 ) -> Exit:
     """Let a former primary or a lost replica replicate from the current primary again.
 
-    It is made read-only first. If it has errant transactions, it stays detached: see `primacy rebuild`. `primacy plan
-    --kind rejoin` shows the steps. Exit code 0 if it applies the primary's transactions, 1 if not.
+    It is made read-only first. If it has errant transactions, it stays detached: see `primacy server rebuild`. Exit
+    code 0 if it applies the primary's transactions, 1 if not.
     """
+    if plan:
+        return await show_plan(session, parse_endpoint(instance), "rejoin", full=full)
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRejoinRequest(
         request_id=parse_request_id(request_id), instance=parse_endpoint(instance), owner=requester()
@@ -251,7 +279,7 @@ async def rejoin(
 
 @command(timeout="10s")
 async def rebuild(
-    session: CommandSession,
+    session: CommandSession[RecoveryOrPlan],
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The server whose data is replaced.")],
     cluster: Annotated[
         str, typer.Option("--cluster", metavar="CLUSTER", help="The cluster that a blank server joins.")
@@ -285,6 +313,6 @@ async def rebuild(
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
     if plan:
         how_to_run = [] if answer.plan.refusal else [run_plan_line(request.expected_epoch)]
-        session.show(lambda: plan_lines(answer.plan, how_to_run=how_to_run, full=full), answer.plan)
+        session.show(lambda: plan_lines(answer.plan, how_to_run=how_to_run, full=full), {"plan": answer.plan})
         return Exit.REFUSED if answer.plan.refusal else Exit.OK
     return await show_started(session, answer.recovery, limit_s if wait else None)

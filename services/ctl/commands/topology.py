@@ -1,4 +1,4 @@
-"""`primacy topology`, `primaries` and `discover`: the monitored servers."""
+"""`primacy topology`, `discover` and `cluster primaries`: the monitored servers."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ import asyncio
 import enum
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, NotRequired, TypedDict
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import health_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import OnlyClusterArgument, parse_endpoint
-from services.ctl.client import DISCOVERY, PRIMARIES, NodeResult, Suite, known_nodes
+from services.ctl.client import DISCOVERY, PRIMARIES, NodeResult, Suite, get_health, known_nodes
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import json_line
@@ -53,7 +54,7 @@ _PICTURES: Final[Mapping[Form, Callable[[TopologySnapshot], str]]] = {
 
 @command()
 async def topology(
-    session: CommandSession,
+    session: CommandSession[topology_pb2.TopologySnapshot],
     cluster: OnlyClusterArgument = "",
     watch: Annotated[
         bool, typer.Option("--watch", "-w", help="Continue, and redraw the topology when it changes.")
@@ -82,12 +83,12 @@ async def topology(
         Form, typer.Option("--output", "-o", help="text, json (one object), or a picture: dot, mermaid, svg.")
     ] = Form.TEXT,
 ) -> Exit:
-    """Draw clusters as trees of their servers.
+    """Draw clusters as trees of their members, with their roles.
 
     More than ten clusters are listed with one line each, the worst first. SEMI-SYNC is `waits` where commits wait for
     replicas, `acks` on a replica that acknowledges them, and `inactive` if it is enabled but not working. `-` = not
-    applicable, `?` = not known. Upstreams, problems and unusual settings are noted below each server, and standbys
-    below their cluster.
+    applicable, `?` = not known. Problems, unusual settings, and any role other than primary and replica are noted
+    below each server. A pause, forked members, upstreams and standbys follow the tree.
     """
     if snapshot:
         if watch or cluster:
@@ -108,8 +109,8 @@ async def topology(
 
     async def show_current() -> None:
         current = await _ask(session.suite, cluster)
-        directory = await _directory(session.suite, current.clusters) if output is Form.TEXT else ()
-        _show(session, output, current, directory, clear=watch)
+        records = await _records(session.suite, current.clusters) if output is Form.TEXT else ()
+        _show(session, output, current, records, clear=watch)
 
     await (_watch(session.suite, show_current) if watch else show_current())
     return Exit.OK
@@ -140,13 +141,10 @@ async def _findings(suite: Suite) -> Sequence[analysis_pb2.Finding]:
         return ()
 
 
-async def _directory(suite: Suite, clusters: Sequence[topology_pb2.Cluster]) -> Sequence[primary_pb2.Primary]:
-    """Return the published primaries; none if no consensus service responds, so that clusters are still shown."""
+async def _records(suite: Suite, clusters: Sequence[topology_pb2.Cluster]) -> Sequence[health_pb2.ClusterHealth]:
+    """Return the records of clusters; none if no recovery service responds, so that the trees are still shown."""
     try:
-        if len(clusters) != 1:
-            return await list_primaries(suite)
-        request = primary_pb2.GetPrimaryRequest(cluster=clusters[0].cluster_id, allow_stale=True)
-        return [(await suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, request))).primary]
+        return (await get_health(suite, clusters[0].cluster_id if len(clusters) == 1 else "")).clusters
     except CtlError:
         return ()
 
@@ -169,25 +167,39 @@ async def _watch(suite: Suite, show: Callable[[], Awaitable[None]]) -> None:
 
 
 def _show(
-    session: CommandSession,
+    session: CommandSession[topology_pb2.TopologySnapshot],
     form: Form,
     snapshot: topology_pb2.TopologySnapshot,
-    directory: Sequence[primary_pb2.Primary] = (),
+    records: Sequence[health_pb2.ClusterHealth] = (),
     *,
     clear: bool = False,
 ) -> None:
     match form:
         case Form.TEXT:
-            session.renderer.print(topology_lines(snapshot_from_proto(snapshot), directory), clear=clear)
+            session.renderer.print(topology_lines(snapshot_from_proto(snapshot), records), clear=clear)
         case Form.JSON:
             print(json_line(snapshot), flush=True)
         case _:
             print(_PICTURES[form](snapshot_from_proto(snapshot)), flush=True)
 
 
+class DiscoveredByNode(TypedDict):
+    """`response` is absent, and `error` says why, if the node could not read the server."""
+
+    node: str
+    error: str
+    response: NotRequired[discovery_pb2.DiscoverResponse]
+
+
+class Discovered(TypedDict):
+    """One line for each server that was named."""
+
+    nodes: list[DiscoveredByNode]
+
+
 @command(timeout="60s")
 async def discover(
-    session: CommandSession,
+    session: CommandSession[Discovered],
     instances: Annotated[list[str], typer.Argument(metavar="HOST:PORT...", help="Servers that you trust.")],
 ) -> Exit:
     """Accept servers, and discover their topologies.
@@ -219,9 +231,11 @@ async def _discover(suite: Suite, endpoint: str) -> list[NodeResult[discovery_pb
     return answers
 
 
-def _json(answer: NodeResult[discovery_pb2.DiscoverResponse]) -> dict[str, object]:
-    value = {"response": answer.value} if answer.value is not None else {}
-    return {"node": str(answer.node), "error": str(answer.error or ""), **value}
+def _json(answer: NodeResult[discovery_pb2.DiscoverResponse]) -> DiscoveredByNode:
+    result = DiscoveredByNode(node=str(answer.node), error=str(answer.error or ""))
+    if answer.value is not None:
+        result["response"] = answer.value
+    return result
 
 
 def discovered_lines(answers: list[NodeResult[discovery_pb2.DiscoverResponse]], asked: str) -> list[Line]:
@@ -247,9 +261,15 @@ def discovered_lines(answers: list[NodeResult[discovery_pb2.DiscoverResponse]], 
     ]
 
 
+class Primaries(TypedDict):
+    """With --watch, one line for each change."""
+
+    primaries: Sequence[primary_pb2.Primary]
+
+
 @command()
 async def primaries(
-    session: CommandSession,
+    session: CommandSession[Primaries],
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Continue and show every change.")] = False,
 ) -> None:
     """List the primary of each cluster.
@@ -269,7 +289,7 @@ async def list_primaries(suite: Suite) -> list[primary_pb2.Primary]:
     return list(response.primaries)
 
 
-async def _watch_primaries(session: CommandSession) -> None:
+async def _watch_primaries(session: CommandSession[Primaries]) -> None:
     """Show every entry with a higher epoch than before; older entries from a lagging node are ignored."""
     epochs: dict[str, int] = {}
     stream = PRIMARIES.stream(lambda stub: stub.WatchPrimaries, primary_pb2.WatchPrimariesRequest())
@@ -277,4 +297,4 @@ async def _watch_primaries(session: CommandSession) -> None:
         for primary in message.changed:
             if primary.epoch > epochs.get(primary.cluster_id, 0):
                 epochs[primary.cluster_id] = primary.epoch
-                session.show(partial(primaries_lines, (primary,)), primary)
+                session.show(partial(primaries_lines, (primary,)), {"primaries": [primary]})

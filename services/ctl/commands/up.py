@@ -17,8 +17,7 @@ from services.ctl.arguments import parse_instance
 from services.ctl.client import RECOVERY, Suite, load_ctl_settings
 from services.ctl.commands.recoveries import ended
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import OutputFormat
-from services.ctl.session import OutputOption, show
+from services.ctl.session import Output, command
 from services.ctl.text import good, line, strong
 from services.ctl.up.layout import (
     PORT_STEP,
@@ -31,7 +30,7 @@ from services.ctl.up.layout import (
     nodes_of,
     suite_processes,
 )
-from services.ctl.up.supervisor import Event, Supervisor, event_json, event_line
+from services.ctl.up.supervisor import Event, Supervisor, UpEvent, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
 from services.shared.runtime.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, Service
 from services.shared.runtime.values import CONFIG_VARIABLE
@@ -51,7 +50,9 @@ _MOST_NODES = 7
 _LAST_BASE_PORT = 65535 - LAST_OFFSET - PORT_STEP * (_MOST_NODES - 1)
 
 
+@command()
 def up(
+    output: Output[UpEvent],
     nodes: Annotated[int, typer.Option(min=1, max=_MOST_NODES, help="Number of nodes; 3 survive the loss of one.")] = 1,
     data: Annotated[
         Path | None,
@@ -80,7 +81,6 @@ def up(
         typer.Option(envvar="PRIMACY_READER_PASSWORD_FILE", help="File with the password of --reader-user."),
     ] = None,
     policy: Annotated[Policy | None, typer.Option(help="act: recover automatically; observe: only report.")] = None,
-    output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Run a node on this machine, or several: --nodes 3.
 
@@ -117,9 +117,9 @@ def _absolute(path: Path | None) -> Path | None:
     return None if path is None else path.expanduser().absolute()
 
 
-async def _supervise(options: SuiteOptions, output: OutputFormat) -> bool:
+async def _supervise(options: SuiteOptions, output: Output[UpEvent]) -> bool:
     def report(event: Event) -> None:
-        show(output, [event_line(event)], event_json(event))
+        output.show([event_line(event)], event_json(event))
 
     suite = Suite(nodes_of(options), _CALL_TIMEOUT_S, load_ctl_settings())
     supervisor = Supervisor(suite_processes(options), report)
@@ -132,10 +132,10 @@ async def _supervise(options: SuiteOptions, output: OutputFormat) -> bool:
     finally:
         printing.cancel()
         await asyncio.wait([printing])
-        show(output, [line("stopped")], {"event": "stopped"})
+        output.show([line("stopped")], {"event": "stopped"})
 
 
-async def _print_progress(supervisor: Supervisor, suite: Suite, output: OutputFormat) -> None:
+async def _print_progress(supervisor: Supervisor, suite: Suite, output: Output[UpEvent]) -> None:
     """Print how to use the nodes once they listen, then each recovery when it has ended; runs until cancelled."""
     request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES, view=recovery_pb2.RECOVERY_VIEW_FULL)
     request.since_time.GetCurrentTime()
@@ -149,11 +149,11 @@ async def _print_progress(supervisor: Supervisor, suite: Suite, output: OutputFo
                 for recovery in reversed((await suite.first(listing, suite.nodes)).recoveries):
                     if ended(recovery) and recovery.recovery_id not in printed_ids:
                         printed_ids.add(recovery.recovery_id)
-                        show(output, recoveries_lines([recovery]), {"event": "recovery", "recovery": recovery})
+                        output.show(recoveries_lines([recovery]), {"event": "recovery", "recovery": recovery})
             await asyncio.sleep(_POLL_S)
 
 
-def _print_ready(suite: Suite, output: OutputFormat) -> None:
+def _print_ready(suite: Suite, output: Output[UpEvent]) -> None:
     nodes = ",".join(map(str, suite.nodes))
     scheme = "https" if suite.settings is not None and suite.settings.tls_enabled else "http"
     console = f"{scheme}://{suite.nodes[0].endpoint(Service.GATEWAY)}/"
@@ -162,4 +162,4 @@ def _print_ready(suite: Suite, output: OutputFormat) -> None:
         line("web console:  ", strong(console)),
         line("command line: ", strong(f"primacy status --nodes {nodes}")),
     ]
-    show(output, lines, {"event": "ready", "nodes": nodes, "console": console})
+    output.show(lines, {"event": "ready", "nodes": nodes, "console": console})

@@ -17,7 +17,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Final
+from typing import Final, Required, TypedDict
+
+from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.text import Line, bad, dim, good, line, span_text, strong, warn
 from services.ctl.up.layout import ProcessSpec
@@ -186,7 +188,27 @@ def _log_hint(event: Event) -> str:
     return f": {event.last_words}" if event.last_words else f": see {event.process.log_file}"
 
 
-def event_json(event: Event) -> dict[str, object]:
+class UpEvent(TypedDict, total=False):
+    """One line for each event. `ready` has `nodes` and `console`, `recovery` has `recovery`, `stopped` has no more.
+
+    The events of a process have all other fields.
+    """
+
+    event: Required[str]
+    node: str
+    service: str
+    listen: str
+    pid: int
+    log: str
+    exit_code: int | None
+    restart_in_s: float | None
+    last_words: str
+    nodes: str
+    console: str
+    recovery: recovery_pb2.Recovery
+
+
+def event_json(event: Event) -> UpEvent:
     return {
         "event": event.kind.value,
         "node": event.process.node,

@@ -76,7 +76,8 @@ def _left(token: pb.JoinToken) -> str:
     if not token.key_id:
         return ""
     if token.user:
-        return f" It was already redeemed: `primacy certs revoke {token.key_id[:SHOWN_DIGITS]}` ends that certificate."
+        key = token.key_id[:SHOWN_DIGITS]
+        return f" It was already redeemed: `primacy access certs revoke {key}` ends that certificate."
     return " It was already redeemed: unless that host is a member, rotate the MySQL passwords."
 
 

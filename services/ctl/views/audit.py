@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from primacy.consensus.v1 import audit_pb2 as pb
 
-from services.ctl.text import Cell, Line, bad, columns, dim, good, line, strong, time_text
+from services.ctl.text import Cell, Line, bad, columns, dim, good, line, second_text, strong
 
 _NOT_SHOWN: Final = frozenset(("request_id", "etag", "session_call", "log_index", "write_time"))
 """Fields that are omitted in text output; JSON output has them."""
@@ -16,14 +16,12 @@ _MAX_VALUE: Final = 80
 
 
 def audit_lines(records: Sequence[pb.AuditRecord]) -> list[Line]:
-    if not records:
-        return [line("no such call is recorded")]
     return columns([_cells(record) for record in records])
 
 
 def _cells(record: pb.AuditRecord) -> Sequence[Cell]:
     return (
-        time_text(record.start_time)[:19],
+        dim(second_text(record.start_time)),
         line(strong(record.caller or "?"), _claimed(record)),
         record.method.rpartition("/")[2],
         _result(record),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
 from datetime import datetime
 
 from primacy.consensus.v1.cluster_pb2 import ClusterMember
@@ -14,8 +15,6 @@ from services.ctl.text import (
     Line,
     age_text,
     bad,
-    columns,
-    dim,
     duration_text,
     endpoint_text,
     enum_word,
@@ -31,17 +30,19 @@ from services.ctl.text import (
 _SETTLED = (topology_pb2.ROLE_PRIMARY, topology_pb2.ROLE_REPLICA)
 
 
-def members_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
-    if not cluster.members:
-        return [line("cluster ", strong(cluster.name), " has no record: its primary is not published")]
-    rows = [
-        (endpoint_text(member.endpoint), _role(member), dim(member.server_uuid), _remark(member, cluster))
+def record_lines(cluster: health_pb2.ClusterHealth, monitored: Collection[str]) -> list[Line]:
+    """Return what the record of a cluster has beyond the roles of the `monitored` endpoints."""
+    remarks = [
+        line(endpoint_text(member.endpoint), " ", warn(remark))
         for member in cluster.members
+        for remark in _remarks(member, cluster, is_monitored=member.endpoint in monitored)
     ]
-    return [
-        line("cluster ", strong(cluster.name), _pause(cluster)),
-        *indent([*columns(rows), *map(_upstream, cluster.upstreams), *map(standby_line, cluster.standbys)]),
+    standbys = [
+        content
+        for standby in cluster.standbys
+        for content in (standby_line(standby), *indent([_members_line(standby)]))
     ]
+    return [*wrapped([*_pause_lines(cluster), *remarks]), *map(_upstream, cluster.upstreams), *wrapped(standbys)]
 
 
 def unsettled_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
@@ -79,10 +80,13 @@ def standbys_lines(cluster: str, response: cluster_pb2.GetStandbysResponse) -> l
     silence = "" if response.primary_responds else bad(", which does not respond")
     lines = [line(strong(response.active), f" has the primary, {endpoint_text(response.primary)}", silence)]
     for standby in response.standbys:
-        members = line(f"members: {', '.join(map(endpoint_text, standby.members))}")
         loss = line(f"if {response.active} were gone now, a promotion would lose ", _loss(standby, response))
-        lines += [standby_line(standby), *indent([members, loss])]
+        lines += [standby_line(standby), *indent([_members_line(standby), loss])]
     return lines
+
+
+def _members_line(standby: cluster_pb2.Standby) -> Line:
+    return line(f"members: {', '.join(map(endpoint_text, standby.members))}")
 
 
 def _loss(standby: cluster_pb2.Standby, response: cluster_pb2.GetStandbysResponse) -> Cell:
@@ -120,26 +124,22 @@ def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list
     return lines
 
 
-def _role(member: ClusterMember) -> Cell:
-    return (good if member.role in _SETTLED else warn)(enum_word(topology_pb2.Role, member.role))
-
-
-def _remark(member: ClusterMember, cluster: health_pb2.ClusterHealth) -> str:
-    remarks = ["co-primary"] if member.server_uuid == cluster.partner else []
+def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_monitored: bool) -> Iterator[str]:
+    if not is_monitored:
+        yield f"has the role {enum_word(topology_pb2.Role, member.role)}, but is not monitored"
+    if member.server_uuid == cluster.partner:
+        yield "is the declared co-primary"
     if member.forked:
-        remarks.append("forked: its GTIDs may name other rows")
-    if member.subcluster:
-        remarks.append(f"in {member.subcluster}")
+        yield "is forked: its GTIDs may name other rows"
     if member.HasField("next_try_time"):
-        remarks.append(f"no automatic attempt before {time_text(member.next_try_time)}")
-    return ", ".join(remarks)
+        yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
 
 
-def _pause(cluster: health_pb2.ClusterHealth) -> Cell:
+def _pause_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
     if not cluster.HasField("pause"):
-        return ""
+        return []
     until = f" until {time_text(cluster.pause.end_time)}" if cluster.pause.HasField("end_time") else ""
-    return warn(f", paused{until} by {cluster.pause.owner}: {cluster.pause.reason}")
+    return [line(warn(f"paused{until} by {cluster.pause.owner}: {cluster.pause.reason}"))]
 
 
 def declaration_lines(declaration: cluster_pb2.Declaration, *, is_plan: bool) -> list[Line]:

@@ -31,6 +31,7 @@ from services.ctl.text import (
     good,
     indent,
     line,
+    second_text,
     span_text,
     strong,
     time_text,
@@ -74,17 +75,15 @@ def blocker_body(entry: recovery_pb2.BlockedFinding) -> list[Line]:
 
 def attempts_lines(attempts: Sequence[recovery_pb2.Attempt]) -> list[Line]:
     """Return one line per blocked or refused attempt: start, end, reason code, instance, requester, reason."""
-    if not attempts:
-        return [line("no recovery was blocked or refused since this node was started")]
     return columns([_attempt(attempt) for attempt in attempts])
 
 
 def _attempt(attempt: recovery_pb2.Attempt) -> tuple[Cell, ...]:
     ended = attempt.HasField("end_time")
     at_once = attempt.begin_time == attempt.end_time
-    until = "" if at_once else f"until {time_text(attempt.end_time)}" if ended else warn("still blocked")
+    until = "" if at_once else f"until {second_text(attempt.end_time)}" if ended else warn("still blocked")
     return (
-        time_text(attempt.begin_time),
+        dim(second_text(attempt.begin_time)),
         until,
         bad(attempt.what),
         endpoint_text(attempt.instance) if attempt.instance else attempt.cluster,
@@ -173,6 +172,22 @@ def findings_lines(
     return wrapped((body or [line(good("no problems found"))]) + staleness_lines(staleness))
 
 
+def other_blockers_lines(
+    findings: Sequence[analysis_pb2.Finding],
+    blocked: Sequence[recovery_pb2.BlockedFinding],
+    now: datetime,
+    *,
+    everything: bool = False,
+) -> list[Line]:
+    """Return the blocked recoveries that `findings_lines` does not show below their finding."""
+    listed = {
+        (finding.instance, finding.orchestrator_code)
+        for finding in findings
+        if everything or not finding.lost_data_center
+    }
+    return blockers_lines([entry for entry in blocked if (entry.instance, entry.orchestrator_code) not in listed], now)
+
+
 def _caused_by(finding: analysis_pb2.Finding, causes: Collection[str]) -> str:
     """Return the server among `causes` whose recovery would also end a finding; empty if there is none."""
     if finding.kind == analysis_pb2.FINDING_KIND_NO_WRITABLE_PRIMARY:
@@ -204,7 +219,7 @@ def is_alarm(finding: analysis_pb2.Finding) -> bool:
     return finding.severity == analysis_pb2.SEVERITY_CRITICAL or not finding.skippable
 
 
-def is_fresh(staleness: timedelta | None) -> bool:
+def _is_fresh(staleness: timedelta | None) -> bool:
     """Return whether evidence of this age is recent enough to prove that there is no problem; None = unknown."""
     return staleness is not None and staleness <= STALE_AFTER
 
@@ -213,7 +228,7 @@ def staleness_lines(staleness: timedelta | None) -> list[Line]:
     """Return a warning if the evidence is old or of unknown age."""
     if staleness is None:
         return [line(warn("the age of the evidence is unknown: check that discovery is running"))]
-    if not is_fresh(staleness):
+    if not _is_fresh(staleness):
         return [line(warn(f"the newest evidence is {span_text(staleness)} old: check that discovery is running"))]
     return []
 
@@ -272,14 +287,9 @@ def counts_line(counts: analysis_pb2.ReplicaCounts) -> Line:
     return line(dim(", ".join(words)))
 
 
-def changes_lines(changes: Sequence[analysis_pb2.FindingChange]) -> list[Line]:
-    """Return changes of findings, one per line, newest first."""
-    return [_change(change) for change in changes] or [line("no changes are recorded")]
-
-
-def _change(change: analysis_pb2.FindingChange) -> Line:
+def change_line(change: analysis_pb2.FindingChange) -> Line:
     return line(
-        dim(time_text(change.change_time)),
+        dim(second_text(change.change_time)),
         "  ",
         strong(endpoint_text(change.instance)),
         f"  {_name(change.before)} -> {_name(change.after)}",

@@ -91,7 +91,7 @@ def _server(host: str, port: int) -> str:
 
 
 _GENERAL: Final = """\
-# Made by `primacy routing haproxy`. In the same directory, run: primacy routing haproxy-script > {script}
+# Made by `primacy router haproxy`. In the same directory, run: primacy router haproxy-script > {script}
 global
     setenv PRIMACY_CLUSTERS {clusters}
     setenv PRIMACY_MAX_LAG {max_lag}{site}

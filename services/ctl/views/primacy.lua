@@ -1,11 +1,11 @@
--- Made by `primacy routing haproxy-script`. Enables the servers to which the gateways of primacy route applications.
+-- Made by `primacy router haproxy-script`. Enables the servers to which the gateways of primacy route applications.
 --
 -- One task per gateway reads its stream of routes (docs/reference/http.md, "The stream of routes"). Servers change only when a
 -- report arrives, so they keep their state while no gateway responds.
 -- A gateway may also ask whether HAProxy can connect to a server, before and after its promotion.
 -- There are no locks: HAProxy runs one task at a time, and `tune.lua.forced-yield` lets each finish its line.
 
-local RELAY_PORT = assert(tonumber(os.getenv("PRIMACY_RELAY_PORT")), "generate haproxy.cfg with `primacy routing`")
+local RELAY_PORT = assert(tonumber(os.getenv("PRIMACY_RELAY_PORT")), "generate haproxy.cfg with `primacy router haproxy`")
 local STATE_FILE = os.getenv("PRIMACY_STATE_FILE")
 local TOKEN_FILE = os.getenv("PRIMACY_TOKEN_FILE")
 local ROUTER_ID = os.getenv("PRIMACY_ROUTER_ID") -- Unique, and the same when this router returns at another address.

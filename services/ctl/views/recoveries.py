@@ -19,6 +19,7 @@ from services.ctl.text import (
     line,
     one_screen,
     plain,
+    second_text,
     section,
     span_text,
     strong,
@@ -58,11 +59,11 @@ def recoveries_lines(recoveries: Sequence[pb.Recovery]) -> list[Line]:
         facts = (cell for cell in (state, took, loss, cluster) if plain(cell))
         details = line("  ", *(part for cell in facts for part in (cell, "  ")), dim(recovery.recovery_id[:8]))
         lines += [line(dim(_start(recovery)), "  ", what), details]
-    return wrapped(lines) or [line("no recovery matches")]
+    return wrapped(lines)
 
 
 def _start(recovery: pb.Recovery) -> str:
-    return f"{recovery.start_time.ToDatetime():%Y-%m-%d %H:%M:%S}Z" if recovery.HasField("start_time") else "-"
+    return second_text(recovery.start_time) if recovery.HasField("start_time") else "-"
 
 
 def recovery_cells(recovery: pb.Recovery) -> tuple[Line, ...]:
@@ -142,7 +143,7 @@ def result_lines(recovery: pb.Recovery) -> list[Line]:
         *wrapped([_result_sentence(recovery), *error]),
         *section("after failed steps", remaining),
         *wrapped(_consequences(recovery)),
-        line(dim(f"`primacy recoveries {recovery.recovery_id[:8]} --full` shows the whole record")),
+        line(dim(f"`primacy history {recovery.recovery_id[:8]} --full` shows the whole record")),
     ]
 
 

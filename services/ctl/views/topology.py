@@ -17,6 +17,7 @@ from typing import Final
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import health_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import (
@@ -42,15 +43,18 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
+from services.ctl.views.cluster import record_lines
 from services.ctl.views.findings import finding_name, is_alarm
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED, InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 LINES: Final = 40
 """As many as fit on a screen."""
+_SHOWN_BY_TREE: Final = (Role.PRIMARY, Role.REPLICA)
 
 
 def chosen_clusters(
@@ -262,8 +266,9 @@ def _semi_sync(instance: Instance) -> Span:
 
 
 def notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> Line:
-    """Return problems, unusual settings, and relations that the tree below `parent` cannot show; one span each."""
-    return (*_graph_notes(instance, parent, known), *_problem_notes(instance), *_setting_notes(instance))
+    """Return problems, unusual settings, and a role or relations that the tree below `parent` cannot show."""
+    role = [warn(f"role: {instance.role.value}")] if instance.role and instance.role not in _SHOWN_BY_TREE else []
+    return (*role, *_graph_notes(instance, parent, known), *_problem_notes(instance), *_setting_notes(instance))
 
 
 def _graph_notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> list[Span]:
@@ -315,21 +320,17 @@ def _channel_errors(channel: ReplicationChannel) -> list[str]:
     ]
 
 
-def topology_lines(snapshot: TopologySnapshot, directory: Iterable[primary_pb2.Primary] = ()) -> list[Line]:
-    """Return the clusters of a snapshot by alias, each with its standbys; then the instances without a cluster."""
-    standbys = {entry.cluster_id: _standby_lines(entry) for entry in directory}
+def topology_lines(snapshot: TopologySnapshot, records: Iterable[health_pb2.ClusterHealth] = ()) -> list[Line]:
+    """Return the clusters of a snapshot by alias, each with its record; then the instances without a cluster."""
+    monitored = set(map(str, snapshot.instances))
+    recorded = {record.cluster_id: record_lines(record, monitored) for record in records}
     blocks = [
-        [*cluster_lines(cluster, instances), *standbys.get(cluster.cluster_id if cluster else "", ())]
+        [*cluster_lines(cluster, instances), *recorded.get(cluster.cluster_id if cluster else "", ())]
         for cluster, instances in by_cluster(snapshot)
     ]
     if not blocks:
         return [line("there are no instances yet; discover a topology: primacy discover HOST:PORT")]
     return [content for number, block in enumerate(blocks) for content in ([line()] if number else []) + block]
-
-
-def _standby_lines(entry: primary_pb2.Primary) -> list[Line]:
-    standbys = (subcluster for subcluster in entry.subclusters if subcluster.standby)
-    return wrapped(line("standby ", strong(standby.name), ": ", ", ".join(standby.endpoints)) for standby in standbys)
 
 
 def cluster_lines(cluster: Cluster | None, instances: Sequence[Instance]) -> list[Line]:

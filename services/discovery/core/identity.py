@@ -66,7 +66,7 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
 
 
 def _remedy(probed: Instance) -> str:
-    return f"if this is right: `primacy forget {probed.key}`, then `primacy discover {probed.key}`"
+    return f"if this is right: `primacy server forget {probed.key}`, then `primacy discover {probed.key}`"
 
 
 def _why_not_this_member(topology: Topology, probed: Instance, homes: Collection[str]) -> str:

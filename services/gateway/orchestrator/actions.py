@@ -78,7 +78,7 @@ async def _change(
             return recovery_pb2.TopologyChange()
         raise
     if change.steps and change.state not in _SUCCESS:
-        raise BadRequest(change.error or "the change failed; `primacy recoveries` shows its steps")
+        raise BadRequest(change.error or "the change failed; `primacy history` shows its steps")
     for name in sorted({step.instance for step in change.steps if step.instance} - {instance}):
         with suppress(ConnectError):  # The change has succeeded, whatever happens to discovery.
             await asked.client.call(DISCOVERY, "Refresh", instance=name)
@@ -356,9 +356,7 @@ async def _ended(asked: Asked, started: recovery_pb2.Recovery) -> Envelope:
     deadline, recovery = monotonic_s() + _END_WITHIN_S, started
     while recovery.state == recovery_pb2.Recovery.STATE_RUNNING or not recovery.state:
         if monotonic_s() > deadline:
-            raise BadRequest(
-                f"the recovery {started.recovery_id} still runs: `primacy recoveries {started.recovery_id}`"
-            )
+            raise BadRequest(f"the recovery {started.recovery_id} still runs: `primacy history {started.recovery_id}`")
         await asyncio.sleep(_LOOK_S)
         recovery = (await asked.client.call(RECOVERY, "GetRecovery", recovery_id=started.recovery_id)).recovery
     content = values.recovery(recovery)
@@ -469,7 +467,7 @@ async def _yield(asked: Asked, *, by_hint: bool = False) -> Any:
         elif by_hint and any(text in name for name in names):
             similar.append(member)
     if not text or not (equal or similar):
-        raise BadRequest(f"no member has the name or host {text}; `primacy consensus status` lists them")
+        raise BadRequest(f"no member has the name or host {text}; `primacy node status` lists them")
     return Envelope(text, await _lead(asked, status, equal or similar))
 
 

@@ -32,14 +32,14 @@ _INSTEAD: Final = {
     "make-master": "use `force-master-takeover`",
     "make-local-master": "use `take-siblings` and `move-up`, or `take-master`",
     "change-master-credentials": "run CHANGE REPLICATION SOURCE on the server; re-points keep the account",
-    "gtid-errant-reset-master": "it would discard the binary log; use `primacy rebuild`",
-    "locate-gtid-errant": "use `primacy errant export`, which writes the transactions to files",
+    "gtid-errant-reset-master": "it would discard the binary log; use `primacy server rebuild`",
+    "locate-gtid-errant": "use `primacy server errant export`, which writes the transactions to files",
     "reload-configuration": "restart the node to apply its settings; those of the group take effect at once",
     "automated-recovery-filters": "use `primacy policy show`",
-    "replication-analysis-changelog": "use `primacy findings --changes`",
-    "hostname-resolve-cache": "use `primacy host list`",
-    "raft-add-peer": "use `primacy consensus add`",
-    "raft-remove-peer": "use `primacy consensus remove`",
+    "replication-analysis-changelog": "use `primacy history --findings`",
+    "hostname-resolve-cache": "use `primacy node dns list`",
+    "raft-add-peer": "use `primacy node add-member`",
+    "raft-remove-peer": "use `primacy node remove`",
     "flush-binary-logs": "run FLUSH BINARY LOGS on the server",
     "register-hostname-unresolve": _VIRTUAL_NAMES,
     "deregister-hostname-unresolve": _VIRTUAL_NAMES,
@@ -123,7 +123,7 @@ def _advice(name: str) -> str:
     if name in _INSTEAD:
         return _INSTEAD[name]
     if "agent" in name or "seed" in name:
-        return "orchestrator's agents are not supported; `primacy rebuild` copies a server"
+        return "orchestrator's agents are not supported; `primacy server rebuild` copies a server"
     return "read the metrics at /metrics" if "metrics" in name else f"there is no /api/{name}"
 
 

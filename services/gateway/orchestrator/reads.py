@@ -346,7 +346,7 @@ async def _pool_lag(asked: Asked) -> Any:
         raise BadRequest(f"no responding instance of {asked.at(0)} is in the pool {asked.at(1)}".rstrip())
     lags = {member.endpoint: values.lag_s(member) if values.channels_in_use(member) else 0 for member in members}
     if unknown := [name for name, lag in lags.items() if lag is None]:
-        raise BadRequest(f"the lag of {', '.join(unknown)} is unknown; `primacy findings` shows why")
+        raise BadRequest(f"the lag of {', '.join(unknown)} is unknown; `primacy status --full` shows why")
     return Envelope(max(lag or 0 for lag in lags.values()), "Heuristic pool lag")
 
 

@@ -87,7 +87,9 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         if primary is None:
             raise ExportFailed(str(server), "its cluster has no primary to compare it with; see `primacy status`")
         if primary == server:
-            raise ExportFailed(str(server), "it is the primary; `primacy errant show` lists the servers to export")
+            raise ExportFailed(
+                str(server), "it is the primary; `primacy server errant list` lists the servers to export"
+            )
         return primary
 
 

@@ -213,7 +213,9 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
                 failed,
                 given["request_id"],
                 RecoveryOptions(
-                    catch_up_timeout=convert_requests.timeout_from_proto(request), skip_hooks=request.skip_hooks
+                    catch_up_timeout=convert_requests.timeout_from_proto(request),
+                    reason=given["reason"],
+                    skip_hooks=request.skip_hooks,
                 ),
                 given["owner"],
                 convert_requests.precondition_from_request(request),

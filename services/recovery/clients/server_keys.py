@@ -64,7 +64,7 @@ class ServerKeys:
                 return ""
         return (
             f"the password was not sent: the key of the server has changed to {fingerprint}; if the server was rebuilt"
-            f" or got a new key, run `primacy server-key delete {server}`"
+            f" or got a new key, run `primacy server key delete {server}`"
         )
 
     async def run(self) -> NoReturn:

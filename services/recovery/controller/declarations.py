@@ -326,7 +326,7 @@ class Declarations:
                     await self._app.requests.start_rejoin(key, "", owner)
                     is_requested = True
             await asyncio.sleep(_AGAIN_S)
-        return f"{key} does not replicate from {record.endpoint} yet: `primacy rejoin {key}` shows why"
+        return f"{key} does not replicate from {record.endpoint} yet: `primacy server rejoin {key}` shows why"
 
     async def unset_standby(self, name: str, alias: str, owner: str, *, dry_run: bool) -> Outcome:
         """Remove the channel of a standby, and split it off. A repetition completes an interrupted request.
@@ -338,7 +338,7 @@ class Declarations:
         async def detach() -> Outcome:
             record = self._state.with_subcluster(name)
             if record is None:
-                raise DeclarationRefused(f"there is no standby {name}: see `primacy standby show CLUSTER`")
+                raise DeclarationRefused(f"there is no standby {name}: see `primacy cluster standby show CLUSTER`")
             servers = await self._read(self._idle(record))
             top = standby_declarations.primary_to_release(record, servers, name)
             self._require_free(alias, self._id_for(alias), subcluster=name)
@@ -349,7 +349,7 @@ class Declarations:
             effects = (
                 *(f"{top.key} no longer replicates from {source}" for source in top.sources),
                 *planned.effects,
-                f"`primacy read-only {top.key} off` makes it writable",
+                f"`primacy server read-only {top.key} off` makes it writable",
             )
             return Outcome("", replace(planned, effects=effects))
 
@@ -419,7 +419,7 @@ class Declarations:
         deadline = utc_now() + _PATIENCE
         while outcome.record is not None and self._has_removed_upstream(outcome.record):
             if utc_now() > deadline:
-                effect = f"{outcome.record.endpoint} still has it: `primacy blockers` shows why"
+                effect = f"{outcome.record.endpoint} still has it: `primacy status --full` shows why"
                 return replace(outcome, declaration=Declaration((*outcome.declaration.effects, effect)))
             await asyncio.sleep(_AGAIN_S)
         return outcome

@@ -127,7 +127,9 @@ class PlannedWorkRequests:
         ]
         servers = {cluster_id: keys for cluster_id, keys in servers.items() if cluster_id in self._state.primaries}
         if not servers:
-            raise WorkRefused(f"{unrecorded[0]} belongs to no cluster with a primary: use `primacy downtime begin`")
+            raise WorkRefused(
+                f"{unrecorded[0]} belongs to no cluster with a primary: use `primacy server downtime begin`"
+            )
         progress = Progress([f"{key} is left out: its cluster has no published primary" for key in sorted(unrecorded)])
         jobs = [_Job(key, partial(drains.drain, endpoints=keys, terms=terms)) for key, keys in servers.items()]
         if dry_run or len(jobs) > 1:  # If one cluster refuses, no other one is changed.

@@ -130,7 +130,7 @@ class Policies:
         if (pause := self._node_state.pause_of(primary.cluster_id, utc_now())) is not None:
             return f"the cluster is paused by {pause.owner}: see `primacy resume`"
         if primary.downtime is not None:
-            return f"{primary.key} is in downtime by {primary.downtime.owner}: see `primacy downtime end`"
+            return f"{primary.key} is in downtime by {primary.downtime.owner}: see `primacy server downtime list`"
         return ""
 
     def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:

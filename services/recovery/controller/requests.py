@@ -298,7 +298,7 @@ class Requests:
         if cluster_id != own and own in self._state.primaries:
             reason = (
                 f"{instance} belongs to another cluster than {cluster}; if that was its standby:"
-                f" `primacy standby set {instance} --of {cluster} --rebuild --plan`"
+                f" `primacy cluster standby set {instance} --of {cluster} --rebuild --plan`"
             )
             raise PlanRefused(str(instance), PlanRefusal.VETO, reason)
         situation = await self._refresh(self._instance(instance))
@@ -325,7 +325,7 @@ class Requests:
         server, cluster = situation.failed, situation.cluster
         if situation.kind is RecoveryKind.REJOIN and cluster.role_of(server) is Role.COPYING:
             reason = (  # Its GTIDs prove nothing about its tables.
-                f"a copy to {server} was not completed: `primacy rebuild {server}`;"
+                f"a copy to {server} was not completed: `primacy server rebuild {server}`;"
                 " if you have restored it since, start its replication by SQL"
             )
             return refused(situation, (), PlanRefusal.VETO, reason)
@@ -338,7 +338,7 @@ class Requests:
             read = await asyncio.gather(*(self._node.executor.read(server) for server in others))
             snapshot = snapshot.with_instances(read)
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
-            reason = f"another server has the address of the primary {listed.endpoint}: see `primacy blockers`"
+            reason = f"another server has the address of the primary {listed.endpoint}: see `primacy status --full`"
             return refused(situation, (), PlanRefusal.VETO, reason)
         member = cluster.member_at(server)
         errant = member.record.errant if member is not None else None

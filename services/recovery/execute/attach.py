@@ -80,7 +80,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if operations != planned:
         result = replace(result, operations=(*work.command.step.operations_of(SetSemiSync), *operations))
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
-        return replace(result, error=f"{result.error}; if its data is the cause: `primacy rebuild {state.key}`")
+        return replace(result, error=f"{result.error}; if its data is the cause: `primacy server rebuild {state.key}`")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 

@@ -41,7 +41,7 @@ def repoint(work: Work[RepointCommand]) -> StepResult:
     if extra:
         end_application_sessions(work)
         problem = f"it has {extra}, which {work.command.successor} lacks: it was not started"
-        left = (f"primacy rejoin {work.instance.key}",)
+        left = (f"primacy server rejoin {work.instance.key}",)
         return ErrantResult(work.number, StepState.FAILED, error=problem, remaining=left, errant=extra)
     _place(work)
     mariadb = work.session.dialect.mariadb

@@ -84,11 +84,11 @@ def password_problem(check: ExpectPassword, session: Session, credentials: Crede
         password = credentials.upstream_password(check.password_name)
         stored = None if check.stored_in is None else session.stored_account(check.stored_in)
         if stored is not None and stored.password != password:
-            restart = f"`primacy replication restart {session.key}{channel_option(check.stored_in or '')}`"
+            restart = f"`primacy server replication restart {session.key}{channel_option(check.stored_in or '')}`"
             evidence = f"{file} has another password than the channel"
             return PasswordProblem(evidence, f"{store}; if the file has the newer one: {restart}")
         if check.login and (error := credentials.upstream_login(check.login, check.password_name, session.dialect)):
-            skip = f"`primacy upstream accept {session.key}{channel_option(check.login.name)} --no-login-check`"
+            skip = f"`primacy cluster upstream accept {session.key}{channel_option(check.login.name)} --no-login-check`"
             evidence = f"a login to {check.login.source} with {file} failed: {error}"
             return PasswordProblem(evidence, f"{store}; if only the members can log in there: {skip}")
     except PasswordMissing as missing:

@@ -49,7 +49,7 @@ class Export:
             return f"it has no transactions that {self.primary} lacks"
         return (
             f"exported {self.transactions} transaction(s), {self.withheld} of them for review, to {self.path}; "
-            f"fetch them with `primacy errant export {self.server} --saved {self.path.name}`"
+            f"fetch them with `primacy server errant export {self.server} --saved {self.path.name}`"
         )
 
 
@@ -84,7 +84,9 @@ def export_to_directory(
             except sqlite3.Error as error:
                 raise Incomplete(f"{directory}: {error}") from error
             if only_on(source, target) != errant:
-                raise Incomplete(f"they changed during the export; stop its writes: `primacy read-only {server} on`")
+                raise Incomplete(
+                    f"they changed during the export; stop its writes: `primacy server read-only {server} on`"
+                )
             export = Export(server, primary, path, str(errant), **counts)
             summary = {**asdict(export), "server": str(server), "primary": str(primary)}
             del summary["path"]

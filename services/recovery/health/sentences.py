@@ -44,12 +44,12 @@ class Sentence(enum.Enum):
     HOLD_UNTIL_WHOLE = (
         "Automatic failover is on hold until every server has been back and healthy for a minute, for {span} at most."
     )
-    HOW_TO_OPEN = "`primacy read-only {primary} off` opens the writes."
+    HOW_TO_OPEN = "`primacy server read-only {primary} off` opens the writes."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."
     ACCEPTED = "A problem of {server} is accepted ({how})."
     ACCEPTED_WEAKNESS = "{evidence} ({how})."
     NO_FAILOVER = "There is no automatic failover ({how})."
-    FURTHER_PROBLEMS = "`primacy findings` and `primacy status --full` list {count} more."
+    FURTHER_PROBLEMS = "`primacy status --full` lists {count} more."
     LOSSLESS_FAILOVER = "A failover now would promote {server}, and lose nothing."
     LOSSY_FAILOVER = "A failover now would promote {server}, and may lose the last writes."
 

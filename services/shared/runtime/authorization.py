@@ -59,9 +59,9 @@ class RoleMissing(DomainError):
             return "the kernel reports no user for this connection; connect to the port of the service itself"
         if self.required == Role.NODE.word:
             return "only the certificate of a node has it"
-        cure = f"use a token, or ask an admin to run `primacy role set {self.caller} {self.required}`"
+        cure = f"use a token, or ask an admin to run `primacy access role set {self.caller} {self.required}`"
         if self.caller.startswith("token:"):
-            return f"use a token of `primacy token create NAME --role {self.required}`"
+            return f"use a token of `primacy access token create NAME --role {self.required}`"
         return f"run it as their user (sudo -u {service_user()}), {cure}" if self.caller.startswith("unix:") else cure
 
 

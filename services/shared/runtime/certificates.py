@@ -135,7 +135,7 @@ class Signer:
             name: The common name.
             hosts: Host names and addresses of a server. Without any, the certificate is valid only for a client: that
                 of a person must not impersonate a host. Nor must that of an agent, whose host may also have a node.
-            grant: The role that the certificate carries; None = only `primacy role set` can assign one.
+            grant: The role that the certificate carries; None = only `primacy access role set` can assign one.
         """
         names = [_host_name(host) for host in dict.fromkeys(hosts)]
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]

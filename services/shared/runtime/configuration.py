@@ -243,7 +243,7 @@ def _unknown(name: str, known: Iterable[str]) -> str:
     return (
         f"unknown setting; did you mean {nearest[0]}?"
         if nearest
-        else "unknown setting; see `primacy config show --defaults`"
+        else "unknown setting; see `primacy node config show --defaults`"
     )
 
 

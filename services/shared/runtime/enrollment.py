@@ -1,4 +1,4 @@
-"""The token of `primacy join` and `primacy login`, and the messages with which a gateway redeems it."""
+"""The token of `primacy join` and `primacy access login`, and the messages with which a gateway redeems it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Invitation:
         """Return the content of a token, or raise `ValueError`."""
         match = _TOKEN.fullmatch(token.strip())
         if match is None:
-            raise ValueError("this is not a complete token of `primacy invite`")
+            raise ValueError("this is not a complete token of `primacy access invite`")
         data = base64.urlsafe_b64decode(match[2])
         return cls(match[1], data[:-_SECRET_BYTES], data[-_SECRET_BYTES:])
 

@@ -199,4 +199,4 @@ def carried(names: Iterable[str]) -> Iterator[Grant]:
 
 
 TOKEN_PREFIX: Final = "primacy_"  # noqa: S105  It is no secret.
-"""How each token of `primacy token create` begins."""
+"""How each token of `primacy access token create` begins."""

@@ -157,7 +157,7 @@ class ServiceSettings(BaseSettings):
     node: str = "node1"
     """Name of this node: in the group, in its certificate, and in logs."""
     site: str = ""
-    """Data centre of this node. Used when it creates a group; later, change it with `primacy consensus update`."""
+    """Data centre of this node. Used when it creates a group; later, change it with `primacy node update`."""
     address: Address = NodeAddress("127.0.0.1")
     """`HOST` or `HOST:PORT` at which other nodes and operators reach this node. The services use this port and the five
     after it."""

@@ -29,7 +29,9 @@ class TokenRefused(DomainError):
     """The bearer token is unknown or has expired."""
 
     def __str__(self) -> str:
-        return "the bearer token is not known, was revoked or has expired: `primacy token create` makes a new one"
+        return (
+            "the bearer token is not known, was revoked or has expired: `primacy access token create` makes a new one"
+        )
 
 
 @dataclass
@@ -40,7 +42,9 @@ class CertificateRefused(DomainError):
     problem: str
 
     def __str__(self) -> str:
-        return f"the certificate of {self.claimed_name} {self.problem}; `primacy invite` on a node admits a new one"
+        return (
+            f"the certificate of {self.claimed_name} {self.problem}; `primacy access invite` on a node admits a new one"
+        )
 
 
 @dataclass

@@ -461,7 +461,7 @@ async def test_a_commit_that_was_never_acknowledged_leaves_no_difference(lab: La
 
             async def is_refused() -> bool:
                 done = await primacy(
-                    "rejoin", primary.endpoint, environment={"PRIMACY_NODES": str(world.suite.node(1).node)}
+                    "server", "rejoin", primary.endpoint, environment={"PRIMACY_NODES": str(world.suite.node(1).node)}
                 )
                 return "has lost its own" in done.out + done.err
 

@@ -119,7 +119,7 @@ async def test_a_blocked_port_holds_privileged_clients_until_a_read_only_former_
         await start
 
         async def is_fenced() -> bool:
-            return "fenced" in (await sites.command(f"members {CLUSTER}")).out
+            return "role: fenced" in (await sites.command(f"topology {CLUSTER}")).out
 
         await eventually(is_fenced, within=20)
         assert [write for write in sites.ledger.since(start_time) if write.server == first.endpoint] == []

@@ -66,7 +66,9 @@ async def test_the_name_follows_a_failover_and_a_late_call_does_not_move_it_back
         async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
             await suite.settled(fleet)
             nodes = {"PRIMACY_NODES": str(suite.node(1).node)}
-            assert (await primacy("name", "set", fleet.primary.endpoint, "shop", environment=nodes)).code == 0
+            assert (
+                await primacy("cluster", "name", "set", fleet.primary.endpoint, "shop", environment=nodes)
+            ).code == 0
             fleet.primary.kill()
             await eventually(lambda: resolve("shop") == "127.0.0.1", within=30, message=suite.logs)
 

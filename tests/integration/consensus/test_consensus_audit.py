@@ -73,7 +73,9 @@ async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_
             node = NodeAddress("127.0.0.1", int(other.api_endpoint.rpartition(":")[2]) - Service.CONSENSUS.value)
             files = {"CERT": bob.cert, "KEY": bob.key, "CA": bob.ca}
             environment = {f"PRIMACY_CTL_TLS_{name}_FILE": str(file) for name, file in files.items()}
-            done = await primacy("audit", *arguments, "--nodes", str(node), environment={**os.environ, **environment})
+            done = await primacy(
+                "history", "--calls", *arguments, "--nodes", str(node), environment={**os.environ, **environment}
+            )
             assert done.code == 0, done.err
             return done.out
 
@@ -91,15 +93,15 @@ async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_
         lines = (await listed()).splitlines()
         assert len(lines) == 5, lines
         assert all(each.isprintable() for each in lines)
-        assert lines[0].endswith("SetSetting     ok            name=recoveries value=off reason=-"), lines
-        records = json.loads(await listed("recoveries", "--since", "1h", "--method", "setSetting", "--output", "json"))[
-            "records"
-        ]
+        assert lines[-1].endswith("SetSetting     ok            name=recoveries value=off reason=-"), lines
+        records = json.loads(
+            await listed("--text", "recoveries", "--since", "1h", "--method", "setSetting", "--output", "json")
+        )["calls"]
         assert [(each["caller"], each["claimed_name"], each["status"]) for each in records] == [
             ("cert:ann", "carl", "OK"),
             ("cert:bob", "carl", "PERMISSION_DENIED"),
             ("cert:ann", "carl", "OK"),
         ]
-        assert json.loads(records[-1]["replaced"])["setting"]["value"] == "off"
+        assert json.loads(records[0]["replaced"])["setting"]["value"] == "off"
     written = (tmp_path / "audit.log").read_text(encoding="utf-8").splitlines()
     assert sorted(json.loads(each)["caller"] for each in written) == ["cert:ann"] * 2 + ["cert:bob"] * 3

@@ -11,6 +11,8 @@ from typing import Any
 
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.consensus.v1 import (
+    audit_pb2,
+    audit_pb2_grpc,
     consensus_pb2,
     consensus_pb2_grpc,
     primary_pb2,
@@ -241,6 +243,7 @@ def _consensus(node: FakeNode, server: GrpcServer) -> None:
             async for message in node.stream("WatchPrimaries", request):
                 yield message
 
+    audit_pb2_grpc.add_AuditServiceServicer_to_server(_all_methods(node, audit_pb2.DESCRIPTOR), server.grpc)
     consensus_pb2_grpc.add_GroupServiceServicer_to_server(Group(), server.grpc)  # type: ignore[abstract]
     primary_pb2_grpc.add_PrimaryServiceServicer_to_server(Primaries(), server.grpc)  # type: ignore[abstract]
     registry_pb2_grpc.add_RegistryServiceServicer_to_server(Registry(), server.grpc)  # type: ignore[abstract]

@@ -40,32 +40,36 @@ def change(state: int = 0, **fields: Any) -> recovery_pb2.TopologyChange:
 
 
 COMMANDS: list[tuple[list[str], str, dict[str, Any]]] = [
-    (["relocate", "a", "--below", "b"], "Relocate", {"source": B, "timeout": "10s"}),
-    (["relocate", "a", "--replicas", "--below", "b", "--only", "x"], "RelocateReplicas", {"source": B, "pattern": "x"}),
-    (["replication", "repoint", "a"], "Repoint", {"source": ""}),
-    (["relocate", "a", "--up", "--channel", "x"], "MoveUp", {"channel": "x"}),
-    (["relocate", "a", "--take-source"], "TakeSource", {"timeout": "10s"}),
-    (["relocate", "a", "--regroup"], "RegroupReplicas", {}),
-    (["relocate", "a", "--take-siblings"], "TakeSiblings", {"pattern": ""}),
-    (["relocate", "a", "--co-primary"], "MakeCoPrimary", {}),
-    (["replication", "detach", "a"], "Detach", {}),
-    (["replication", "detach", "a", "--expect-epoch", "0"], "Detach", {"expected_epoch": 0}),
-    (["replication", "reattach", "a"], "Reattach", {}),
-    (["replication", "start", "a", "--step-timeout", "3s"], "StartReplication", {"timeout": "3s"}),
-    (["replication", "stop", "a", "--drain"], "StopReplication", {"nicely": True}),
-    (["replication", "restart", "a"], "RestartReplication", {}),
-    (["replication", "skip", "a"], "SkipTransaction", {}),
-    (["replication", "reset", "a"], "ResetReplica", {}),
-    (["replication", "delay", "a", "7s"], "ChangeDelay", {"delay": "7s"}),
-    (["replication", "delay", "a", "0s"], "ChangeDelay", {"delay": "0s"}),
-    (["replication", "gtid", "a", "on"], "EnableGtid", {}),
-    (["replication", "gtid", "a", "off"], "DisableGtid", {}),
-    (["read-only", "a", "on"], "SetReadOnly", {"read_only": True}),
-    (["read-only", "a", "off"], "SetReadOnly", {"read_only": False}),
-    (["semi-sync", "a", "--replica", "on"], "SetSemiSync", {"replica_side": True, "source_side": None}),
-    (["errant", "inject", "a", "--only", "x:1"], "InjectEmpty", {"gtid_set": "x:1"}),
-    (["purge-logs", "a", "--keep-from", "log.7"], "PurgeBinaryLogs", {"oldest_log": "log.7"}),
-    (["kill-query", "a", "7", "--session"], "KillQuery", {"connection_id": 7, "whole_session": True}),
+    (["server", "relocate", "a", "--below", "b"], "Relocate", {"source": B, "timeout": "10s"}),
+    (
+        ["server", "relocate", "a", "--replicas", "--below", "b", "--only", "x"],
+        "RelocateReplicas",
+        {"source": B, "pattern": "x"},
+    ),
+    (["server", "replication", "repoint", "a"], "Repoint", {"source": ""}),
+    (["server", "relocate", "a", "--up", "--channel", "x"], "MoveUp", {"channel": "x"}),
+    (["server", "relocate", "a", "--take-source"], "TakeSource", {"timeout": "10s"}),
+    (["server", "relocate", "a", "--regroup"], "RegroupReplicas", {}),
+    (["server", "relocate", "a", "--take-siblings"], "TakeSiblings", {"pattern": ""}),
+    (["server", "relocate", "a", "--co-primary"], "MakeCoPrimary", {}),
+    (["server", "replication", "detach", "a"], "Detach", {}),
+    (["server", "replication", "detach", "a", "--expect-epoch", "0"], "Detach", {"expected_epoch": 0}),
+    (["server", "replication", "reattach", "a"], "Reattach", {}),
+    (["server", "replication", "start", "a", "--step-timeout", "3s"], "StartReplication", {"timeout": "3s"}),
+    (["server", "replication", "stop", "a", "--drain"], "StopReplication", {"nicely": True}),
+    (["server", "replication", "restart", "a"], "RestartReplication", {}),
+    (["server", "replication", "skip", "a"], "SkipTransaction", {}),
+    (["server", "replication", "reset", "a"], "ResetReplica", {}),
+    (["server", "replication", "delay", "a", "7s"], "ChangeDelay", {"delay": "7s"}),
+    (["server", "replication", "delay", "a", "0s"], "ChangeDelay", {"delay": "0s"}),
+    (["server", "replication", "gtid", "a", "on"], "EnableGtid", {}),
+    (["server", "replication", "gtid", "a", "off"], "DisableGtid", {}),
+    (["server", "read-only", "a", "on"], "SetReadOnly", {"read_only": True}),
+    (["server", "read-only", "a", "off"], "SetReadOnly", {"read_only": False}),
+    (["server", "semi-sync", "a", "--replica", "on"], "SetSemiSync", {"replica_side": True, "source_side": None}),
+    (["server", "errant", "inject", "a", "--only", "x:1"], "InjectEmpty", {"gtid_set": "x:1"}),
+    (["server", "purge-logs", "a", "--keep-from", "log.7"], "PurgeBinaryLogs", {"oldest_log": "log.7"}),
+    (["server", "kill-query", "a", "7", "--session"], "KillQuery", {"connection_id": 7, "whole_session": True}),
 ]
 
 
@@ -115,7 +119,7 @@ async def test_slow_change_shows_its_running_step(capsys: pytest.CaptureFixture[
     record = recovery_pb2.GetRecoveryResponse(recovery=recovery_pb2.Recovery(steps=[step]))
     node = FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), {"StopReplication": answer, "GetRecovery": record})
     async with running(node):
-        arguments = ["replication", "stop", "a", "--request-id", REQUEST, "--nodes", str(node.node)]
+        arguments = ["server", "replication", "stop", "a", "--request-id", REQUEST, "--nodes", str(node.node)]
         command = asyncio.create_task(asyncio.to_thread(run, arguments))
         try:
             await eventually(lambda: [name for name, _ in node.asked].count("GetRecovery") > 1, within=30)
@@ -159,7 +163,7 @@ async def test_end_of_a_change_is_its_exit_code(
         {"Relocate": topology_pb2.RelocateResponse(change=answer), "GetRecovery": NoLeader()},
     )
     async with running(node):
-        arguments = ["relocate", "a", "--below", "b", "--nodes", str(node.node)]
+        arguments = ["server", "relocate", "a", "--below", "b", "--nodes", str(node.node)]
         assert await asyncio.to_thread(run, arguments) == code
         assert said in capsys.readouterr().out
         assert await asyncio.to_thread(run, [*arguments, "--output", "json"]) == code
@@ -176,7 +180,7 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
     node = FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)
     async with running(node):
         common = ["--plan", "--full", "--nodes", str(node.node)]
-        assert await asyncio.to_thread(run, ["relocate", "a", "--below", "b", *common]) == 0
+        assert await asyncio.to_thread(run, ["server", "relocate", "a", "--below", "b", *common]) == 0
         assert capsys.readouterr().out.splitlines() == [
             "relocate a:3306 below b:3306: planned  (nothing was changed)",
             "steps",
@@ -190,9 +194,9 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
             "note it stands still",
             "to run this plan, replace --plan with `--expect-epoch 3`",
         ]
-        assert await asyncio.to_thread(run, ["relocate", "a", "--up", *common]) == 1
+        assert await asyncio.to_thread(run, ["server", "relocate", "a", "--up", *common]) == 1
         assert "refused: it has purged x:1" in capsys.readouterr().out
-        assert await asyncio.to_thread(run, ["read-only", "a", "maybe", *common]) == 2
+        assert await asyncio.to_thread(run, ["server", "read-only", "a", "maybe", *common]) == 2
 
 
 async def test_errant_transactions_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
@@ -204,5 +208,5 @@ async def test_errant_transactions_are_listed(capsys: pytest.CaptureFixture[str]
     }
     node = FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)
     async with running(node):
-        assert await asyncio.to_thread(run, ["errant", "show", "--nodes", str(node.node)]) == 5
+        assert await asyncio.to_thread(run, ["server", "errant", "list", "--nodes", str(node.node)]) == 5
         assert capsys.readouterr().out == "a:3306  x:1\n"

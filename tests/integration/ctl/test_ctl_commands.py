@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -15,7 +16,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import consensus_pb2, primary_pb2
+from primacy.consensus.v1 import audit_pb2, consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import cluster_pb2, health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
@@ -30,7 +31,6 @@ from tests.integration.ctl.ctl_world import SILENCE, FakeNode, running
 P = "p:3306"
 R = "r:3306"
 NO_PROBLEM = analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_NO_PROBLEM)
-WRONG = analysis_pb2.ListFindingsResponse(findings=[analysis_pb2.Finding(instance=P)], staleness=Duration())
 OLD = analysis_pb2.ListFindingsResponse(staleness=Duration(seconds=60))
 RECOVERY_ID = "5e7c9a52-7c5e-4a53-8a0e-111111111111"
 
@@ -73,6 +73,7 @@ async def one_node(**answers: Any) -> AsyncIterator[FakeNode]:
         "GetStatus": group(node, node),
         "ListBlockers": recovery_pb2.ListBlockersResponse(),
         "ListFindings": analysis_pb2.ListFindingsResponse(staleness=Duration()),
+        "ListAuditRecords": audit_pb2.ListAuditRecordsResponse(),
         "ListClusters": discovery_pb2.ListClustersResponse(),
         "GetPolicy": policy_pb2.GetPolicyResponse(recoveries_on=True),
         "GetHealth": health(health_pb2.VERDICT_HEALTHY),
@@ -102,7 +103,7 @@ async def test_topology_draws_the_tree_speaks_json_and_configures_haproxy() -> N
     async with one_node(GetTopology=discovery_pb2.GetTopologyResponse(snapshot=snapshot)) as node:
         text = await ask(node, "topology", "orders")
         value = await ask(node, "topology", "--output", "json")
-        haproxy = await ask(node, "routing", "haproxy", "orders")
+        haproxy = await ask(node, "router", "haproxy", "orders")
 
     assert "server p:3306 p:3306\n    server r:3306 r:3306\n" in haproxy.out
     assert f"server node1 {node.node.endpoint(Service.GATEWAY)}\n" in haproxy.out
@@ -138,9 +139,9 @@ async def test_hosts_are_listed_asked_for_and_cleared() -> None:
         ClearNames=discovery_pb2.ClearNamesResponse(cleared_count=2),
         Resolve=discovery_pb2.ResolveResponse(endpoint=P, addresses=["10.0.0.1"], connected=False, error="refused"),
     ) as node:
-        listed = await ask(node, "host", "list")
-        resolved = await ask(node, "host", "resolve", "p")
-        cleared = await ask(node, "host", "clear", "db1", "--output", "json")
+        listed = await ask(node, "node", "dns", "list")
+        resolved = await ask(node, "node", "dns", "resolve", "p")
+        cleared = await ask(node, "node", "dns", "clear", "db1", "--output", "json")
     assert (listed.code, resolved.code, cleared.code) == (0, 5, 0)
     assert listed.out.startswith("db1  10.0.0.1  -  until ")
     assert "refused: parking" in listed.out
@@ -148,14 +149,27 @@ async def test_hosts_are_listed_asked_for_and_cleared() -> None:
     assert list(json.loads(cleared.out)["nodes"].values()) == ["2"]
 
 
-async def test_topology_of_one_cluster_reads_only_its_entry_of_the_directory() -> None:
-    topology, entry = discovery_pb2.GetTopologyResponse(), primary_pb2.GetPrimaryResponse()
+async def test_topology_of_one_cluster_has_its_roles_and_reads_only_its_record() -> None:
+    topology, records = discovery_pb2.GetTopologyResponse(), health_pb2.GetHealthResponse()
     topology.snapshot.clusters.add(cluster_id="id", alias="orders", primary=P)
-    topology.snapshot.instances.add(endpoint=P, cluster_id="id")
-    entry.primary.cluster_id = "id"
-    entry.primary.subclusters.add(name="dr", standby=True, endpoints=[R])
-    async with one_node(GetTopology=topology, GetPrimary=entry) as node:
-        assert f"standby dr: {R}" in (await ask(node, "topology", "orders")).out
+    topology.snapshot.instances.add(endpoint=P, cluster_id="id", role=topology_pb2.ROLE_PRIMARY)
+    topology.snapshot.instances.add(endpoint="old:3306", cluster_id="id", role=topology_pb2.ROLE_FENCED)
+    record = records.clusters.add(cluster_id="id", pause={"owner": "ann", "reason": "upgrade"})
+    record.members.add(endpoint="old:3306", server_uuid="a", role=topology_pb2.ROLE_FENCED, forked=True)
+    record.members.add(endpoint="gone:3306", server_uuid="b", role=topology_pb2.ROLE_DEPOSED)
+    record.standbys.add(name="dr", primary=R, members=[R])
+    async with one_node(GetTopology=topology, GetHealth=records) as node:
+        done = await ask(node, "topology", "orders")
+
+    assert [line.strip() for line in done.out.splitlines()[4:]] == [
+        "role: fenced",
+        "paused by ann: upgrade",
+        "old:3306 is forked: its GTIDs may name other rows",
+        "gone:3306 has the role deposed, but is not monitored",
+        "standby dr: its primary is r:3306, its lag is not known",
+        "members: r:3306",
+    ]
+    assert node.asked[-1][1].cluster == "id"
 
 
 async def test_topology_of_a_file_is_drawn_as_a_picture(tmp_path: Path) -> None:
@@ -221,47 +235,40 @@ async def test_nobody_there_exits_with_4_and_says_what_to_do() -> None:
 
 async def test_silent_first_node_is_passed_over() -> None:
     async with one_node(ListPrimaries=primary_pb2.ListPrimariesResponse()) as node:
-        done = await primacy("primaries", "--nodes", f"127.0.0.1:{free_base_port(2)},{node.node}")
+        done = await primacy("cluster", "primaries", "--nodes", f"127.0.0.1:{free_base_port(2)},{node.node}")
 
     assert done.code == 0
     assert "the directory is empty" in done.out
 
 
-async def test_findings_come_from_all_pages_and_exit_with_5() -> None:
+async def test_full_status_has_the_findings_of_all_pages() -> None:
     first = analysis_pb2.ListFindingsResponse(
         findings=[analysis_pb2.Finding(instance=P)], next_page_token="2", staleness=Duration()
     )
     second = analysis_pb2.ListFindingsResponse(findings=[analysis_pb2.Finding(instance=R)], staleness=Duration())
     async with one_node(ListFindings=first, ListFindings2=second) as node:
-        done = await ask(node, "findings", "-o", "json")
+        done = await ask(node, "status", "--full", "-o", "json")
 
-    assert done.code == 5
     assert [finding["instance"] for finding in json.loads(done.out)["findings"]] == [P, R]
-
-
-async def test_nothing_wrong_exits_with_0() -> None:
-    async with one_node(ListFindings=analysis_pb2.ListFindingsResponse(staleness=Duration())) as node:
-        done = await ask(node, "findings")
-
-    assert (done.code, done.out) == (0, "no problems found\n")
 
 
 @pytest.mark.parametrize(("chosen", "code"), [(R, 0), (None, 1)])
 async def test_plan_without_a_successor_exits_with_1(chosen: str, code: int) -> None:
     plan = recovery_pb2.Plan(instance=P, successor=chosen)
-    async with one_node(Plan=recovery_pb2.PlanResponse(plan=plan)) as node:
-        done = await ask(node, "plan", "p")
+    published = primary_pb2.GetPrimaryResponse(primary=primary_pb2.Primary(endpoint=P))
+    async with one_node(Plan=recovery_pb2.PlanResponse(plan=plan), GetPrimary=published) as node:
+        done = await ask(node, "failover", "shop", "--if-failed", "--plan")
 
     assert done.code == code
     assert node.asked[-1][1].instance == P
 
 
-async def test_recover_follows_not_leader_to_the_leader() -> None:
+async def test_failover_of_a_failed_server_follows_not_leader_to_the_leader() -> None:
     started = recovery_pb2.StartRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
     async with one_node(StartRecovery=started) as leader:
         refusal = NotLeader("node1", leader.node.endpoint(Service.RECOVERY))
         async with one_node(StartRecovery=refusal) as follower:
-            done = await ask(follower, "recover", "p:3306", "--request-id", RECOVERY_ID, "--no-wait")
+            done = await ask(follower, "failover", "p:3306", "--if-failed", "--request-id", RECOVERY_ID, "--no-wait")
 
     assert done.code == 0
     assert RECOVERY_ID in done.out
@@ -270,9 +277,9 @@ async def test_recover_follows_not_leader_to_the_leader() -> None:
     assert "@" in request.owner
 
 
-async def test_recover_waits_for_an_election_only_until_its_deadline() -> None:
+async def test_failover_of_a_failed_server_waits_for_an_election_only_until_its_deadline() -> None:
     async with one_node(StartRecovery=NoLeader()) as node:
-        done = await ask(node, "recover", "p:3306", "--timeout", "600ms")
+        done = await ask(node, "failover", "p:3306", "--if-failed", "--timeout", "600ms")
 
     assert done.code == 4
     request_ids = [request.request_id for name, request in node.asked if name == "StartRecovery"]
@@ -288,7 +295,9 @@ async def test_recover_waits_for_an_election_only_until_its_deadline() -> None:
         pytest.param(recovery_pb2.Recovery.STATE_FAILED, 1, id="failed"),
     ],
 )
-async def test_recover_waits_for_the_end_and_tells_it(state: recovery_pb2.Recovery.State.ValueType, code: int) -> None:
+async def test_failover_of_a_failed_server_waits_for_the_end_and_tells_it(
+    state: recovery_pb2.Recovery.State.ValueType, code: int
+) -> None:
     running_ = recovery(recovery_pb2.Recovery.STATE_RUNNING)
     messages = [
         recovery_pb2.WatchRecoveryResponse(revision=1, recovery=running_),
@@ -298,10 +307,10 @@ async def test_recover_waits_for_the_end_and_tells_it(state: recovery_pb2.Recove
     async with one_node(
         StartRecovery=recovery_pb2.StartRecoveryResponse(recovery=running_), WatchRecovery=messages
     ) as node:
-        done = await ask(node, "recover", "p:3306", "--output", "json")
+        done = await ask(node, "failover", "p:3306", "--if-failed", "--output", "json")
 
     assert done.code == code
-    assert json.loads(done.out)["state"] == recovery_pb2.Recovery.State.Name(state)
+    assert json.loads(done.out)["recovery"]["state"] == recovery_pb2.Recovery.State.Name(state)
 
 
 async def test_recovery_shows_each_step_once_and_ends_with_a_sentence() -> None:
@@ -323,7 +332,7 @@ async def test_recovery_shows_each_step_once_and_ends_with_a_sentence() -> None:
         messages.append(recovery_pb2.WatchRecoveryResponse(recovery=record))
     started = recovery_pb2.StartRecoveryResponse(recovery=messages[0].recovery)
     async with one_node(StartRecovery=started, WatchRecovery=messages) as node:
-        done = await ask(node, "recover", "p:3306")
+        done = await ask(node, "failover", "p:3306", "--if-failed")
 
     assert done.out.splitlines()[1:5] == [
         "  fence     done    p:3306  it is down",
@@ -334,13 +343,14 @@ async def test_recovery_shows_each_step_once_and_ends_with_a_sentence() -> None:
 
 
 @pytest.mark.parametrize(
-    ("command", "method"), [("recover", "StartRecovery"), ("rejoin", "StartRejoin"), ("rebuild", "StartRebuild")]
+    ("command", "method"),
+    [("failover --if-failed", "StartRecovery"), ("server rejoin", "StartRejoin"), ("server rebuild", "StartRebuild")],
 )
 async def test_recovery_is_requested_for_the_epoch_at_the_start_or_the_given_one(command: str, method: str) -> None:
     started = getattr(recovery_pb2, f"{method}Response")(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
     async with one_node(**{method: started}) as node:
-        await ask(node, command, "p:3306", "--no-wait")
-        await ask(node, command, "p:3306", "--no-wait", "--expect-epoch", "2")
+        await ask(node, *command.split(), "p:3306", "--no-wait")
+        await ask(node, *command.split(), "p:3306", "--no-wait", "--expect-epoch", "2")
 
     assert [request.expected_epoch for _, request in node.asked] == [3, 2]
 
@@ -388,37 +398,61 @@ async def test_watching_a_recovery_prints_one_object_a_line() -> None:
         recovery_pb2.WatchRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_SUCCEEDED)),
     ]
     async with one_node(WatchRecovery=messages) as node:
-        done = await ask(node, "recoveries", RECOVERY_ID, "--watch", "-o", "json")
+        done = await ask(node, "history", RECOVERY_ID, "--watch", "-o", "json")
 
     assert done.code == 0
-    assert [json.loads(line)["state"] for line in done.out.splitlines()] == ["STATE_RUNNING", "STATE_SUCCEEDED"]
+    assert [json.loads(line)["recoveries"][0]["state"] for line in done.out.splitlines()] == [
+        "STATE_RUNNING",
+        "STATE_SUCCEEDED",
+    ]
 
 
 async def test_stream_that_ends_before_the_recovery_is_not_success() -> None:
     messages = [recovery_pb2.WatchRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))]
     async with one_node(WatchRecovery=messages) as node:
-        done = await ask(node, "recoveries", RECOVERY_ID, "--watch")
+        done = await ask(node, "history", RECOVERY_ID, "--watch")
 
     assert done.code != 0
 
 
-async def test_recoveries_are_listed_for_a_cluster() -> None:
-    listed = recovery_pb2.ListRecoveriesResponse(recoveries=[recovery(recovery_pb2.Recovery.STATE_SUCCEEDED)])
-    async with one_node(ListRecoveries=listed) as node:
-        done = await ask(node, "recoveries", "--cluster", "orders")
+async def test_history_of_a_cluster_has_its_recoveries_and_calls_on_one_timeline() -> None:
+    failover, calls = recovery(recovery_pb2.Recovery.STATE_SUCCEEDED), audit_pb2.ListAuditRecordsResponse()
+    failover.start_time.seconds = 2
+    for seconds, method, arguments in (
+        (5, "OtherCluster", {"cluster": "orders2"}),
+        (4, "DryRun", {"cluster": "orders", "validate_only": True}),
+        (3, "ByMember", {"instance": P}),
+        (1, "ByName", {"cluster": "orders"}),
+    ):
+        calls.records.add(start_time={"seconds": seconds}, method=method, arguments=json.dumps(arguments))
+    async with one_node(
+        ListRecoveries=recovery_pb2.ListRecoveriesResponse(recoveries=[failover]),
+        ListAuditRecords=calls,
+        GetHealth=health(health_pb2.VERDICT_HEALTHY, clusters=[{"name": "orders", "members": [{"endpoint": P}]}]),
+    ) as node:
+        done = await ask(node, "history", "orders")
+        everything = await ask(node, "history", "--cluster", "orders", "--all", "-o", "json")
+        node.answers["ListAuditRecords"] = NoLeader()
+        partial = await ask(node, "history", "-o", "json")
 
     assert done.code == 0
-    assert "p:3306 -> r:3306" in done.out
-    assert node.asked[-1][1].cluster == "orders"
+    assert re.findall(r"[A-Z][a-z]+[A-Z]\w+|p:3306 -> r:3306", done.out) == ["ByMember", "p:3306 -> r:3306", "ByName"]
+    assert [call["method"] for call in json.loads(everything.out)["calls"]] == ["DryRun", "ByMember", "ByName"]
+    usual, complete, _ = (request for name, request in node.asked if name == "ListRecoveries")
+    assert (usual.cluster, complete.cluster, list(complete.kinds)) == ("orders", "orders", [])
+    assert recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY in usual.kinds
+    assert recovery_pb2.RECOVERY_KIND_RECONCILE not in usual.kinds
+    assert (partial.code, list(json.loads(partial.out))) == (4, ["recoveries"])
+    assert "the list is not complete" in partial.err
 
 
 async def test_first_characters_of_an_id_are_enough() -> None:
     found = recovery(recovery_pb2.Recovery.STATE_SUCCEEDED)
     listed = recovery_pb2.ListRecoveriesResponse(recoveries=[found])
     async with one_node(ListRecoveries=listed, GetRecovery=recovery_pb2.GetRecoveryResponse(recovery=found)) as node:
-        shown = await ask(node, "recoveries", RECOVERY_ID[:6])
-        unknown = await ask(node, "recoveries", "ffff")
-        full = await ask(node, "recoveries", RECOVERY_ID, "--full")
+        shown = await ask(node, "history", RECOVERY_ID[:6])
+        unknown = await ask(node, "history", "ffff")
+        full = await ask(node, "history", RECOVERY_ID, "--full")
 
     assert ["fencing token" in done.out for done in (shown, full)] == [False, True]
     assert (shown.code, unknown.code) == (0, 3)
@@ -433,9 +467,9 @@ async def test_watch_of_primaries_passes_over_an_older_epoch() -> None:
         )
 
     async with one_node(WatchPrimaries=[entry("a", 2), entry("stale", 1), entry("b", 3)]) as node:
-        done = await ask(node, "primaries", "--watch", "-o", "json")
+        done = await ask(node, "cluster", "primaries", "--watch", "-o", "json")
 
-    assert [json.loads(line)["endpoint"] for line in done.out.splitlines()] == ["a:3306", "b:3306"]
+    assert [json.loads(line)["primaries"][0]["endpoint"] for line in done.out.splitlines()] == ["a:3306", "b:3306"]
 
 
 @pytest.mark.parametrize(
@@ -462,17 +496,17 @@ async def test_status_has_the_clusters_of_all_pages_and_the_group_once() -> None
 
 
 @pytest.mark.parametrize(
-    ("answer", "code"),
+    ("answer", "words"),
     [
-        pytest.param(WRONG, 5, id="a-finding"),
-        pytest.param(analysis_pb2.ListFindingsResponse(), 4, id="no-evidence"),
-        pytest.param(OLD, 4, id="old-evidence"),
-        pytest.param(NoLeader(), 4, id="analysis-does-not-answer"),
+        pytest.param(analysis_pb2.ListFindingsResponse(staleness=Duration()), "no problems found\nnodes", id="none"),
+        pytest.param(analysis_pb2.ListFindingsResponse(), "the age of the evidence is unknown", id="no-evidence"),
+        pytest.param(OLD, "the newest evidence is 1m00s old", id="old-evidence"),
+        pytest.param(NoLeader(), "findings are unknown", id="analysis-does-not-answer"),
     ],
 )
-async def test_findings_do_not_succeed_without_recent_evidence(answer: Any, code: int) -> None:
+async def test_full_status_tells_whether_findings_have_recent_evidence(answer: Any, words: str) -> None:
     async with one_node(ListFindings=answer) as node:
-        assert (await ask(node, "findings")).code == code
+        assert words in (await ask(node, "status", "--full")).out
 
 
 async def test_full_status_lists_each_member_once_by_the_name_that_the_group_uses() -> None:
@@ -503,7 +537,7 @@ async def test_failed_rejoin_exits_with_1() -> None:
     started = recovery_pb2.StartRejoinResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
     ending = [recovery_pb2.WatchRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_FAILED))]
     async with one_node(StartRejoin=started, WatchRecovery=ending) as node:
-        assert (await ask(node, "rejoin", "p:3306")).code == 1
+        assert (await ask(node, "server", "rejoin", "p:3306")).code == 1
 
 
 async def test_discover_shows_the_same_result_once() -> None:
@@ -529,9 +563,9 @@ async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hea
 async def test_forget_shows_its_effect_and_is_refused_for_an_unknown_server() -> None:
     forgotten = cluster_pb2.Declaration(effects=["p:3306 is no longer monitored"])
     async with one_node(ForgetMembers=cluster_pb2.ForgetMembersResponse(declaration=forgotten)) as node:
-        done = await ask(node, "forget", "p:3306")
+        done = await ask(node, "server", "forget", "p:3306")
         node.answers["ForgetMembers"] = InstanceUnknown("p:3306")
-        refused = await ask(node, "forget", "p:3306")
+        refused = await ask(node, "server", "forget", "p:3306")
 
     assert (done.code, done.out) == (0, "p:3306 is no longer monitored\n")
     assert (refused.code, refused.out) == (3, "")
@@ -585,7 +619,7 @@ async def test_explain_shows_only_blockers_of_what_it_explains() -> None:
 async def test_health_is_an_exit_code(service: Service, options: tuple[str, ...], code: int, words: str) -> None:
     fake = FakeNode(NodeAddress("127.0.0.1", free_base_port(2)), down=frozenset({Service.DISCOVERY}))
     async with running(fake) as node:
-        done = await primacy("health", node.node.endpoint(service), *options)
+        done = await primacy("node", "health", node.node.endpoint(service), *options)
 
     assert done.code == code
     assert words in done.out
@@ -603,7 +637,7 @@ async def test_blockers_come_from_the_leader_although_members_have_addresses_of_
             status = consensus_pb2.GetStatusResponse(role=role, leader=member(elsewhere, 1), applied_index=1)
             status.leader.recovery_endpoint = "other.invalid:1"
             node.answers["GetStatus"] = status
-        done = await primacy("blockers", "--nodes", f"{follower.node},{leader.node}")
+        done = await primacy("status", "--full", "--nodes", f"{follower.node},{leader.node}")
 
     assert "dead-primary p:3306 blocked" in done.out
 
@@ -626,7 +660,7 @@ async def interrupted(fake: FakeNode, *arguments: str, when: Callable[[], bool])
 async def test_interrupt_ends_a_watch_with_130_and_without_noise() -> None:
     entry = primary_pb2.WatchPrimariesResponse(changed=[primary_pb2.Primary(cluster_id="id", epoch=1)])
     async with one_node(WatchPrimaries=[entry, SILENCE]) as node:
-        done = await interrupted(node, "primaries", "--watch", when=lambda: bool(node.asked))
+        done = await interrupted(node, "cluster", "primaries", "--watch", when=lambda: bool(node.asked))
 
     assert (done.code, done.err) == (130, "")
 
@@ -634,7 +668,7 @@ async def test_interrupt_ends_a_watch_with_130_and_without_noise() -> None:
 async def test_interrupted_wait_says_that_the_recovery_goes_on() -> None:
     begun = recovery_pb2.StartRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
     async with one_node(StartRecovery=begun, WatchRecovery=[SILENCE]) as node:
-        done = await interrupted(node, "recover", "p:3306", when=lambda: len(node.asked) == 2)
+        done = await interrupted(node, "failover", "p:3306", "--if-failed", when=lambda: len(node.asked) == 2)
 
     assert done.code == 130
     assert f"recovery {RECOVERY_ID} is still running" in done.err
@@ -647,7 +681,7 @@ async def test_reader_that_goes_away_is_no_error() -> None:
     ]
     async with one_node(WatchPrimaries=many) as node:
         process = await asyncio.create_subprocess_shell(
-            f"{sys.executable} -m services.ctl primaries --watch --nodes {node.node} | head -1",
+            f"{sys.executable} -m services.ctl cluster primaries --watch --nodes {node.node} | head -1",
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
         )

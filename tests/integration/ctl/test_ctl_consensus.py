@@ -1,4 +1,4 @@
-"""`primacy consensus …` on a real group: what operators type, what they read, what scripts get."""
+"""`primacy node …` on a real group: what operators type, what they read, what scripts get."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from lab.nodes.command_line import Done, primacy
 from lab.nodes.consensus_group import Group, consensus_group
 
 
-async def consensus(group: Group, *arguments: str) -> Done:
+async def node_command(group: Group, *arguments: str) -> Done:
     host, _, port = group.members[0].api_endpoint.rpartition(":")
-    return await primacy("consensus", *arguments, "--nodes", f"{host}:{int(port) - 3}")
+    return await primacy("node", *arguments, "--nodes", f"{host}:{int(port) - 3}")
 
 
 async def test_operator_adds_a_member_moves_leadership_and_removes_another(tmp_path: Path) -> None:
@@ -25,31 +25,31 @@ async def test_operator_adds_a_member_moves_leadership_and_removes_another(tmp_p
         new.start()
 
         where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
-        tried = await consensus(group, "add", "node4", "--id", "4", *where, "--plan")
+        tried = await node_command(group, "add-member", "node4", "--id", "4", *where, "--plan")
         assert (tried.code, tried.err) == (0, "")
         assert tried.out.startswith("dry run, nothing was changed; result would be: node4 was added as member 4\n")
-        added = await consensus(group, "add", "node4", "--id", "4", *where)
+        added = await node_command(group, "add-member", "node4", "--id", "4", *where)
         assert added.out.startswith("node4 was added as member 4\n")
 
         async def votes() -> bool:
-            listed = await consensus(group, "members", "--output", "json")
+            listed = await node_command(group, "list", "--output", "json")
             kinds = {member["name"]: member["kind"] for member in json.loads(listed.out)["members"]}
             return kinds.get("node4") == "MEMBER_KIND_VOTER"
 
         await eventually(votes, within=30)
 
-        blocked = await consensus(group, "remove", leader.name)
+        blocked = await node_command(group, "remove", leader.name)
         assert (blocked.code, blocked.out) == (1, "")
         assert "the change is blocked (LEADER_ITSELF)" in blocked.err
-        moved = await consensus(group, "transfer", "node4")
+        moved = await node_command(group, "transfer", "node4")
         assert moved.out.startswith("node4 leads in term ")
-        removed = await consensus(group, "remove", leader.name)
+        removed = await node_command(group, "remove", leader.name)
         assert removed.out.startswith(f"{leader.name} was removed\n")
 
-        status = await consensus(group, "status")
+        status = await node_command(group, "status")
         assert status.out.startswith("led by node4 in term ")
         assert status.code == 0
-        unknown = await consensus(group, "promote", "node9")
+        unknown = await node_command(group, "promote-learner", "node9")
         assert unknown.code == 3
         assert "no member has the name or id 'node9'" in unknown.err
 
@@ -58,7 +58,7 @@ async def test_raise_version_reports_the_version(tmp_path: Path) -> None:
     async with consensus_group(tmp_path, 1) as group:
         group.members[0].start()
         await group.leader()
-        assert (await consensus(group, "raise-version")).out == "the group uses version 1\n"
+        assert (await node_command(group, "raise-version")).out == "the group uses version 1\n"
 
 
 async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path: Path) -> None:
@@ -70,12 +70,12 @@ async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path:
             member.kill()
         store = ("--store", f"sqlite:///{survivor.database}")
 
-        looked = await primacy("consensus", "inspect", *store, "--output", "json")
+        looked = await primacy("node", "inspect", *store, "--output", "json")
         assert json.loads(looked.out)["member_id"] == survivor.member_id
-        refused = await primacy("consensus", "recover", *store)
+        refused = await primacy("node", "force-new-group", *store)
         assert refused.code == 1
         assert "nothing was changed" in refused.err
-        done = await primacy("consensus", "recover", *store, "--i-accept-loss", "--output", "json")
+        done = await primacy("node", "force-new-group", *store, "--i-accept-loss", "--output", "json")
         assert done.code == 0
         assert json.loads(done.out)["group_id"] != json.loads(done.out)["former_group_id"]
 
@@ -89,7 +89,7 @@ async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path:
         new.start()
         host, _, port = survivor.api_endpoint.rpartition(":")
         where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
-        added = await primacy("consensus", "add", "node7", "--id", "7", *where, "--nodes", f"{host}:{int(port) - 3}")
+        added = await primacy("node", "add-member", "node7", "--id", "7", *where, "--nodes", f"{host}:{int(port) - 3}")
         assert added.code == 0
 
         async def votes() -> bool:
@@ -99,7 +99,7 @@ async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path:
 
 
 async def test_damaged_or_absent_store_is_one_clear_line(tmp_path: Path) -> None:
-    absent = await primacy("consensus", "inspect", "--store", f"sqlite:///{tmp_path / 'none.db'}")
+    absent = await primacy("node", "inspect", "--store", f"sqlite:///{tmp_path / 'none.db'}")
     assert absent.code == 1
     assert absent.out == ""
     assert absent.err.count("\n") == 1

@@ -71,7 +71,7 @@ class Operator:
         """Wait until a node publishes the primary, and return the entry."""
 
         async def entry() -> Any:
-            primaries = (await host.json("primaries")).get("primaries", ())
+            primaries = (await host.json("cluster", "primaries")).get("primaries", ())
             return next((entry for entry in primaries if entry["endpoint"] == self.primary.endpoint), None)
 
         return await eventually(entry, within=WITHIN_S, message=host.logs)
@@ -144,7 +144,7 @@ async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tu
         await host.join(first, token)
     operator = Operator(fleet, fleet.primary, nodes)
     await operator.published(first)
-    await operator.eventually(first, f"primacy name set {fleet.primary.endpoint} shop")
+    await operator.eventually(first, f"primacy cluster name set {fleet.primary.endpoint} shop")
     # On a busy machine, neither a gateway nor recovery may give up on a slow server.
     await operator.eventually(first, "primacy policy set shop --failure-timeout 1m --reason test")
 
@@ -208,7 +208,7 @@ async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab
             await replace_node(operator, hosts)
             operator.values = archive
             await operator.shell(first, back_up)
-        assert "File exists" in (await first.run("backup", str(tmp_path / "primacy.tar"))).err
+        assert "File exists" in (await first.run("node", "backup", str(tmp_path / "primacy.tar"))).err
         assert (tmp_path / "primacy.tar").stat().st_mode & 0o077 == 0
         assert b"PRIVATE KEY" not in (tmp_path / "primacy.tar").read_bytes()
         before = await switch_over(operator, fleet["r1"])
@@ -248,7 +248,7 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
         await operator.shell(node, inspect)
         fleet["p"].kill()
         await operator.shell(node, recover)
-        assert (await node.json("primaries"))["primaries"] == []
+        assert (await node.json("cluster", "primaries"))["primaries"] == []
         failover = await node.run("failover", "shop", "--to", fleet["r1"].endpoint, "--timeout", "1m")
         assert failover.code in (0, 5), failover
         await application.reaches(fleet["r1"])
@@ -283,7 +283,7 @@ async def test_copy_of_a_removed_node_opens_no_port(lab: Lab, hosts: Hosts, tmp_
                 pymysql.connect(host=fleet["p"].host, port=fleet["p"].port, user="primacy", password=thief.password)
 
             async def blamed() -> set[str]:
-                records = (await node.json("audit", "--method", "SetSetting"))["records"]
+                records = (await node.json("history", "--method", "SetSetting"))["calls"]
                 return {record["caller"] for record in records}
 
             assert await eventually(blamed, within=WITHIN_S) == {"refused:127.0.0.1"}
@@ -291,4 +291,4 @@ async def test_copy_of_a_removed_node_opens_no_port(lab: Lab, hosts: Hosts, tmp_
         # The copy runs, and still takes itself for a member.
         stolen.start()
         await eventually(lambda: "was not signed by a member" in stolen.logs(), within=WITHIN_S, message=stolen.logs)
-        assert (await stolen.run("invite", "--timeout", "2s")).code != 0
+        assert (await stolen.run("access", "invite", "--timeout", "2s")).code != 0

@@ -50,51 +50,52 @@ def ask(node: str, capsys: pytest.CaptureFixture[str]) -> Ask:
 
 
 async def as_json(ask: Ask, line: str) -> Any:
-    return json.loads(await ask(f"{line} --output json"))
+    value = json.loads(await ask(f"{line} --output json"))
+    return value["policy"] if line.startswith("policy set") else value
 
 
 @pytest.mark.parametrize(
     ("begin", "listed", "end", "text"),
     [
         pytest.param(
-            "downtime begin db1:3306 --for 2h --reason disk~dies",
-            "downtime list db1:3306",
-            "downtime end db1:3306",
+            "server downtime begin db1:3306 --for 2h --reason disk~dies",
+            "server downtime list db1:3306",
+            "server downtime end db1:3306",
             "db1:3306  from ",
             id="downtime-of-an-instance",
         ),
         pytest.param(
-            f"downtime begin {CLUSTER} --reason moving",
-            f"downtime list {CLUSTER}",
-            f"downtime end {CLUSTER}",
+            f"cluster downtime begin {CLUSTER} --reason moving",
+            f"cluster downtime list {CLUSTER}",
+            f"cluster downtime end {CLUSTER}",
             f"cluster {CLUSTER}  from ",
             id="downtime-of-a-cluster",
         ),
         pytest.param(
-            "rule set db1:3306 prefer-not --for 1h",
-            "rule list db1:3306",
-            "rule delete db1:3306",
+            "server rule set db1:3306 prefer-not --for 1h",
+            "server rule list db1:3306",
+            "server rule delete db1:3306",
             "db1:3306  prefer-not  until ",
             id="rule",
         ),
         pytest.param(
-            "tag set db1:3306 rack=a7",
-            "tag list db1:3306 --tag rack=a7",
-            "tag delete db1:3306 rack",
+            "server tag set db1:3306 rack=a7",
+            "server tag list db1:3306 --tag rack=a7",
+            "server tag delete db1:3306 rack",
             "db1:3306  rack=a7  ",
             id="tag",
         ),
         pytest.param(
-            "pool set readers db2:3306 db1:3306",
-            "pool list db2:3306",
-            "pool delete readers",
+            "server pool set readers db2:3306 db1:3306",
+            "server pool list db2:3306",
+            "server pool delete readers",
             "readers  db1:3306, db2:3306  until deleted  ",
             id="pool",
         ),
         pytest.param(
-            f"name set {CLUSTER} shop --domain shop.example",
-            "name list --fresh",
-            "name delete shop",
+            f"cluster name set {CLUSTER} shop --domain shop.example",
+            "cluster name list --fresh",
+            "cluster name delete shop",
             f"shop  {CLUSTER}  shop.example  ",
             id="name",
         ),
@@ -140,39 +141,39 @@ async def test_what_is_told_is_listed_until_it_is_taken_back(
 
 
 async def test_cluster_is_named_by_its_alias(ask: Ask) -> None:
-    assert await ask(f"name set {CLUSTER} orders") == f"Cluster {CLUSTER} is now named orders.\n"
-    told = await as_json(ask, "downtime begin orders --reason moving")
+    assert await ask(f"cluster name set {CLUSTER} orders") == f"Cluster {CLUSTER} is now named orders.\n"
+    told = await as_json(ask, "cluster downtime begin orders --reason moving")
     assert told["cluster_id"] == CLUSTER
-    await ask("downtime end orders")
-    assert "ALIAS" not in await ask(f"name set {new_id()} orders", code=1)
-    await ask("name delete orders")
-    assert "orders" in await ask("downtime begin orders --reason moving", code=3)
+    await ask("cluster downtime end orders")
+    assert "ALIAS" not in await ask(f"cluster name set {new_id()} orders", code=1)
+    await ask("cluster name delete orders")
+    assert "orders" in await ask("cluster downtime begin orders --reason moving", code=3)
 
 
 async def test_repeated_request_id_changes_nothing(ask: Ask) -> None:
     request_id = new_id()
-    first = await as_json(ask, f"tag set db9:3306 once=1 --request-id {request_id}")
-    await ask("tag set db9:3306 once=2")
-    assert await as_json(ask, f"tag set db9:3306 once=1 --request-id {request_id}") == first
-    assert (await as_json(ask, "tag list db9:3306"))["tags"][0]["value"] == "2"
-    await ask(f"tag set db9:3306 once=3 --request-id {request_id}", code=1)
+    first = await as_json(ask, f"server tag set db9:3306 once=1 --request-id {request_id}")
+    await ask("server tag set db9:3306 once=2")
+    assert await as_json(ask, f"server tag set db9:3306 once=1 --request-id {request_id}") == first
+    assert (await as_json(ask, "server tag list db9:3306"))["tags"][0]["value"] == "2"
+    await ask(f"server tag set db9:3306 once=3 --request-id {request_id}", code=1)
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        pytest.param("downtime begin db1:3306", id="no-reason"),
-        pytest.param("downtime begin db1:3306 --reason x --for 3", id="span-without-unit"),
-        pytest.param("rule set db1:3306 maybe", id="unknown-rule"),
+        pytest.param("server downtime begin db1:3306", id="no-reason"),
+        pytest.param("server downtime begin db1:3306 --reason x --for 3", id="span-without-unit"),
+        pytest.param("server rule set db1:3306 maybe", id="unknown-rule"),
         pytest.param("policy set db1:3306 --reason x --move-events", id="policy-field-of-a-cluster"),
         pytest.param("policy set fleet --reason x --replica-wait 5", id="policy-duration-without-unit"),
         pytest.param("policy set fleet --reason x --promotion-ignore-hosts [", id="policy-invalid-pattern"),
         pytest.param("policy set fleet --reason x", id="policy-says-nothing"),
         pytest.param("policy set fleet --reason x --loss bounded", id="policy-contradicts-itself"),
-        pytest.param("tag set db1:3306 Rack", id="bad-name"),
+        pytest.param("server tag set db1:3306 Rack", id="bad-name"),
         pytest.param("setting set recoveries maybe --reason x", id="bad-value"),
         pytest.param("setting set recoverys off --reason x", id="no-such-setting"),
-        pytest.param("tag set db1:3306 rack --request-id 7", id="bad-request-id"),
+        pytest.param("server tag set db1:3306 rack --request-id 7", id="bad-request-id"),
     ],
 )
 async def test_mistakes_exit_with_2(ask: Ask, line: str) -> None:
@@ -180,15 +181,15 @@ async def test_mistakes_exit_with_2(ask: Ask, line: str) -> None:
 
 
 async def test_empty_lists_say_so(ask: Ask) -> None:
-    for noun in ("rule", "pool", "policy"):
+    for noun in ("server rule", "server pool", "policy"):
         assert len((await ask(f"{noun} list")).splitlines()) == 1
 
 
 async def test_name_set_keeps_the_domain_unless_it_is_given(ask: Ask) -> None:
-    await ask(f"name set {CLUSTER} shop --domain shop.example")
-    assert (await as_json(ask, f"name set {CLUSTER} store"))["domain"] == "shop.example"
-    assert not (await as_json(ask, f"name set {CLUSTER} store --domain="))["domain"]
-    await ask(f"name delete {CLUSTER}")
+    await ask(f"cluster name set {CLUSTER} shop --domain shop.example")
+    assert (await as_json(ask, f"cluster name set {CLUSTER} store"))["domain"] == "shop.example"
+    assert not (await as_json(ask, f"cluster name set {CLUSTER} store --domain="))["domain"]
+    await ask(f"cluster name delete {CLUSTER}")
 
 
 async def test_policy_set_keeps_the_other_fields_of_the_scope(ask: Ask) -> None:

@@ -115,7 +115,7 @@ async def test_group_replaces_its_first_node_and_fails_over(hosts: Hosts, lab: L
         assert done.code == 0, done
         return True
 
-    await eventually(lambda: succeeds("name", "set", fleet.primary.endpoint, "shop"), within=120)
+    await eventually(lambda: succeeds("cluster", "name", "set", fleet.primary.endpoint, "shop"), within=120)
     await eventually(
         lambda: succeeds("policy", "set", "shop", "--durability", "strict", "--reason", "test"), within=120
     )
@@ -167,9 +167,9 @@ async def test_token_admits_one_key_until_it_expires(hosts: Hosts) -> None:
         return False
 
     await eventually(has_expired, within=60)
-    records = (await host.json("audit", "--method", "RedeemJoinToken", key_id(key.public_key())))["records"]
-    assert "127.0.0.1:" in json.loads(records[0]["arguments"])["client_address"]
-    assert "CreateJoinToken" in (await host.run("audit", "--limit", "1000")).out
+    records = (await host.json("history", "--method", "RedeemJoinToken", "--text", key_id(key.public_key())))["calls"]
+    assert "127.0.0.1:" in json.loads(records[-1]["arguments"])["client_address"]
+    assert "CreateJoinToken" in (await host.run("history", "--calls", "--limit", "1000")).out
 
     host.kill()
     host.start()
@@ -186,16 +186,18 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
     host, laptop = hosts.new("db-a"), tmp_path / "laptop"
     await host.init()
     token = await host.invite("--user", "ann", "--role", "admin")
-    done = await primacy("login", str(host.address), "--token", token, "--directory", str(laptop), "--output", "json")
+    done = await primacy(
+        "access", "login", str(host.address), "--token", token, "--directory", str(laptop), "--output", "json"
+    )
     assert done.code == 0, done
     variables = json.loads(done.out)["variables"]
     assert (
         await primacy("policy", "set", "fleet", "--mode", "advise", "--reason", "test", environment=variables)
     ).code == 0
-    assert "cert:ann" in (await primacy("audit", environment=variables)).out
+    assert "cert:ann" in (await primacy("history", "--calls", environment=variables)).out
     assert verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslclient")
     assert not verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslserver")
-    refused = await primacy("invite", environment=variables)
+    refused = await primacy("access", "invite", environment=variables)
     assert (refused.code, "needs the role node" in refused.err) == (1, True)
 
     # The group's record decides what a token gives, not its prefix.
@@ -205,10 +207,10 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
     assert (enrollment.config, enrollment.files, names_in(certificate)) == ("", {}, ("eve", "primacy:role:viewer"))
     assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
 
-    assert "name of a node" in await refusal(host, "invite", "--user", "db-a")
-    assert "cannot be a name" in await refusal(host, "invite", "--user", "primacy:role:node")
-    assert "belongs to a member" in await refusal(host, "certs", "revoke", "db-a")
-    await exits_with(2, "role set ann node", variables, "not a role of a person")
+    assert "name of a node" in await refusal(host, "access", "invite", "--user", "db-a")
+    assert "cannot be a name" in await refusal(host, "access", "invite", "--user", "primacy:role:node")
+    assert "belongs to a member" in await refusal(host, "access", "certs", "revoke", "db-a")
+    await exits_with(2, "access role set ann node", variables, "not a role of a person")
 
 
 async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed(hosts: Hosts, tmp_path: Path) -> None:
@@ -223,7 +225,10 @@ async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed
     assert not verify_strictly(directory / "ca.pem", directory / "agent.pem", "sslserver")
     files = {"CERT": "agent.pem", "KEY": "agent.key", "CA": "ca.pem"}
     as_agent = {f"PRIMACY_CTL_TLS_{kind}_FILE": str(directory / name) for kind, name in files.items()}
-    assert "has agent" in (await primacy("audit", environment={**as_agent, "PRIMACY_NODES": str(host.address)})).err
+    assert (
+        "has agent"
+        in (await primacy("history", "--calls", environment={**as_agent, "PRIMACY_NODES": str(host.address)})).err
+    )
 
     key, long_ago = read_key(directory / "agent.key").public_key(), utc_now() - AGENT_LIFETIME * 0.9
     old = host.keys.signer().sign_agent(["mysql1", "10.0.0.5"], key, long_ago)
@@ -236,15 +241,15 @@ async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed
         agent.wait(30)
     renewed = x509.load_pem_x509_certificate((directory / "agent.pem").read_bytes())
     assert (names_in(renewed), renewed.public_key()) == (("mysql1", "10.0.0.5", "primacy:role:agent"), key)
-    listed = {entry["role"]: entry for entry in (await host.json("certs", "list"))["certificates"]}
+    listed = {entry["role"]: entry for entry in (await host.json("access", "certs", "list"))["certificates"]}
     assert datetime.fromisoformat(listed["agent"]["expire_time"]) == renewed.not_valid_after_utc
 
     # A host with a revoked certificate keeps its name, and gets a new key.
-    await host.json("certs", "revoke", "mysql1")
+    await host.json("access", "certs", "revoke", "mysql1")
     again = ("agent", "join", str(host.address), "--token", await host.invite("--agent", "mysql1,10.0.0.5"))
     assert (await primacy(*again, "--data-dir", str(directory), environment=variables)).code == 0
     assert read_key(directory / "agent.key").public_key() != key
-    await exits_with(1, "audit", {**as_agent, "PRIMACY_NODES": str(host.address)}, "has agent")
+    await exits_with(1, "history --calls", {**as_agent, "PRIMACY_NODES": str(host.address)}, "has agent")
 
 
 @pytest.mark.parametrize("offered", ["own", "genuine", "both", "hidden"])
@@ -306,8 +311,8 @@ async def test_interrupted_commands_are_completed_and_no_store_is_overwritten(ho
     assert await second.join(first, token) == ["db-a", "db-b"]
     assert "has joined a group" in await refusal(second, "init", "--seed", "127.0.0.1:1", *second.options)
 
-    await first.json("consensus", "transfer", "db-a", "--timeout", "30s")
-    await first.json("consensus", "remove", "db-b", "--timeout", "30s")
+    await first.json("node", "transfer", "db-a", "--timeout", "30s")
+    await first.json("node", "remove", "db-b", "--timeout", "30s")
     assert "not a member of this group any more" in await refusal(second, *join)
     second.kill()
     shutil.rmtree(second.data_dir)
@@ -322,7 +327,7 @@ async def test_interrupted_commands_are_completed_and_no_store_is_overwritten(ho
     first.start(Service.CONSENSUS)
 
     async def status() -> str:
-        return (await first.run("consensus", "members", "--output", "json")).out
+        return (await first.run("node", "list", "--output", "json")).out
 
     assert "db-a" not in await eventually(status, within=60, message=first.logs)
 
@@ -342,7 +347,7 @@ async def test_certificate_is_renewed_and_used_without_a_restart(hosts: Hosts) -
     await eventually(
         lambda: all(f"{service.label}.serving" in host.logs() for service in others), within=60, message=host.logs
     )
-    assert (await host.run("consensus", "status", "--timeout", "1s")).code == 4
+    assert (await host.run("node", "status", "--timeout", "1s")).code == 4
 
     host.start(Service.GATEWAY)
 
@@ -368,17 +373,17 @@ async def test_nodes_with_another_pki_keep_their_certificates(hosts: Hosts, tmp_
     configure(first, ', node_names = ["db-*"]')
     token, _ = await first.init()
     assert "another PKI" in await refusal(second, "join", str(first.address), "--token", token, *second.options)
-    assert "another PKI" in await refusal(first, "invite", "--user", "ann")
+    assert "another PKI" in await refusal(first, "access", "invite", "--user", "ann")
     configure(second)
     assert await second.join(first, token) == ["db-a", "db-b"]
     assert not [file for host in hosts.all for file in host.directory.rglob("*.pem")]
 
     ann = authority.issue("ann", (), timedelta(days=1))
     as_ann = variables_of(second, ann.cert, ann.key, ann.ca)
-    await eventually(lambda: exits_with(0, "audit", as_ann), within=60)
-    await exits_with(1, "token revoke ci", as_ann, "needs the role admin")
-    await first.json("role", "set", "ann", "admin")
-    await eventually(lambda: exits_with(0, "token create ci", as_ann), within=60)
-    assert "give its PEM file" in await refusal(first, "certs", "revoke", "ann")
-    await first.json("certs", "revoke", str(ann.cert))
-    await eventually(lambda: exits_with(1, "audit", as_ann, "was revoked"), within=60)
+    await eventually(lambda: exits_with(0, "history --calls", as_ann), within=60)
+    await exits_with(1, "access token revoke ci", as_ann, "needs the role admin")
+    await first.json("access", "role", "set", "ann", "admin")
+    await eventually(lambda: exits_with(0, "access token create ci", as_ann), within=60)
+    assert "give its PEM file" in await refusal(first, "access", "certs", "revoke", "ann")
+    await first.json("access", "certs", "revoke", str(ann.cert))
+    await eventually(lambda: exits_with(1, "history --calls", as_ann, "was revoked"), within=60)

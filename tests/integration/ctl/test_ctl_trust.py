@@ -94,16 +94,16 @@ async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts:
     for host, token in zip((second, third), await first.init(), strict=True):
         await host.join(first, token)
     ann, bob = await first.login(tmp_path / "ann", "ann", "admin"), await second.login(tmp_path / "bob", "bob")
-    token = (await third.json("token", "create", "ci", "--role", "operator"))["token"]
+    token = (await third.json("access", "token", "create", "ci", "--role", "operator"))["token"]
     await becomes("OK", nodes, ann, token)
-    assert (await first.json("token", "list"))["bearer_tokens"][0]["digest"] == ""
-    assert re.search(r"ann +admin +\w{12} +valid until .* db-a", (await first.run("certs", "list")).out)
+    assert (await first.json("access", "token", "list"))["bearer_tokens"][0]["digest"] == ""
+    assert re.search(r"ann +admin +\w{12} +valid until .* db-a", (await first.run("access", "certs", "list")).out)
 
     eve = await first.login(tmp_path / "eve", "eve")
     await becomes("OK", nodes, eve)
     async with AsyncExitStack() as stack:
         streams = [await open_stream(stack, node, service, eve) for node in nodes for service in SERVICES]
-        await third.json("certs", "revoke", "eve")
+        await third.json("access", "certs", "revoke", "eve")
         assert {await reason_of_end(stream) for stream in streams} == {"CERTIFICATE_REFUSED"}
     await becomes("CERTIFICATE_REFUSED", nodes, eve)
     for node in nodes:
@@ -111,22 +111,22 @@ async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts:
         assert (await fetch(port, "/leader", tls=client_tls(eve))).status == 401
 
     third.kill()
-    await eventually(partial(second.json, "certs", "revoke", "ann"), within=WITHIN_S)
-    await second.json("token", "revoke", "ci")
+    await eventually(partial(second.json, "access", "certs", "revoke", "ann"), within=WITHIN_S)
+    await second.json("access", "token", "revoke", "ci")
     await becomes("CERTIFICATE_REFUSED", [first, second], ann)
     await becomes("TOKEN_REFUSED", [first, second], bob, token)
     # The third node must also catch up with a leader of which it has never heard.
     fourth = hosts.new("db-d")
     await fourth.join(second, await second.invite())
-    await eventually(partial(second.json, "consensus", "update", "db-b", "--preference", "0"), within=WITHIN_S)
+    await eventually(partial(second.json, "node", "update", "db-b", "--preference", "0"), within=WITHIN_S)
     for host in (first, second, fourth):
         host.kill()
 
     third.start()
     await becomes("TRUST_OUTDATED", [third], ann)
     assert (await fetch(third.address.base_port + Service.GATEWAY.value, "/leader", tls=client_tls(ann))).status == 503
-    assert "db-c" in (await third.run("consensus", "members")).out, "root on the node needs no quorum"
-    await third.run("consensus", "transfer", "--timeout", "1s")
+    assert "db-c" in (await third.run("node", "list")).out, "root on the node needs no quorum"
+    await third.run("node", "transfer", "--timeout", "1s")
     assert re.search(
         r"audit.call.*cert:db-c.*TransferLeadership|audit.call.*TransferLeadership.*cert:db-c", third.logs()
     )
@@ -147,7 +147,7 @@ async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts:
 async def test_host_that_does_not_join_loses_its_access_with_the_invitation(hosts: Hosts) -> None:
     host, key = hosts.new("db-a"), new_key()
     await host.init()
-    invitation, unused = await host.json("invite"), await host.json("invite")
+    invitation, unused = await host.json("access", "invite"), await host.json("access", "invite")
     keys = hosts.new("db-b").keys
     keys.directory.mkdir(parents=True)
     keys.signer_key.write_bytes(key_pem(key))
@@ -155,13 +155,13 @@ async def test_host_that_does_not_join_loses_its_access_with_the_invitation(host
     keys.issue("db-b", (), utc_now())
     joining = Certificate(keys.certificate, keys.key, host.keys.authority)
     await becomes("OK", [host], joining)
-    assert re.search(rf"{invitation['id']} +a node +redeemed", (await host.run("invitation", "list")).out)
+    assert re.search(rf"{invitation['id']} +a node +redeemed", (await host.run("access", "invitation", "list")).out)
 
-    assert "rotate the MySQL passwords" in (await host.run("invitation", "cancel", invitation["id"])).out
+    assert "rotate the MySQL passwords" in (await host.run("access", "invitation", "cancel", invitation["id"])).out
     await becomes("CERTIFICATE_REFUSED", [host], joining)
-    assert "got the MySQL passwords, but did not join" in (await host.run("certs", "list")).out
-    assert "has no invitation" in await refusal(host, "invitation", "cancel", invitation["id"])
-    await host.json("invitation", "cancel", unused["id"])
+    assert "got the MySQL passwords, but did not join" in (await host.run("access", "certs", "list")).out
+    assert "has no invitation" in await refusal(host, "access", "invitation", "cancel", invitation["id"])
+    await host.json("access", "invitation", "cancel", unused["id"])
     with pytest.raises(CtlError, match="unknown or has expired"):
         await redeem(host, unused["token"], new_key())
 
@@ -181,28 +181,28 @@ async def test_backup_has_no_usable_key_and_is_restored_with_its_passphrase_or_a
     before = {file: file.read_bytes() for file in host.keys.directory.iterdir()}
     passphrase, wrong = host.config_file.with_name("passphrase"), tmp_path / "wrong"
     host.config_file.with_name("mysql-client.pem").write_bytes(key_pem(new_key()))
-    assert "lacks the private keys" in (await host.run("backup", str(plain))).out
+    assert "lacks the private keys" in (await host.run("node", "backup", str(plain))).out
     passphrase.write_text("correct horse battery staple\n")
     right = shutil.copy(passphrase, tmp_path / "right")
     wrong.write_text("wrong horse battery staple\n")
-    await host.json("backup", str(encrypted), "--passphrase-file", str(passphrase))
+    await host.json("node", "backup", str(encrypted), "--passphrase-file", str(passphrase))
     assert not any(secret in file.read_bytes() for file in (plain, encrypted) for secret in (b"PRIVATE KEY", b"horse"))
-    assert "has its keys" in await refusal(host, "certs", "restore", "--new-authority")
+    assert "has its keys" in await refusal(host, "node", "restore-keys", "--new-authority")
 
     def unpack(archive: Path) -> None:
         shutil.rmtree(host.directory)
         subprocess.run(("tar", "--extract", "--keep-old-files", "--file", archive, "--directory", "/"), check=True)
 
     unpack(encrypted)
-    assert "passphrase is wrong" in await refusal(host, "certs", "restore", "--passphrase-file", str(wrong))
+    assert "passphrase is wrong" in await refusal(host, "node", "restore-keys", "--passphrase-file", str(wrong))
     assert not host.keys.signer_key.exists()
-    await host.json("certs", "restore", "--passphrase-file", str(right))
+    await host.json("node", "restore-keys", "--passphrase-file", str(right))
     assert {file: file.read_bytes() for file in host.keys.directory.iterdir()} == before
-    await host.json("consensus", "recover", "--i-accept-loss")
+    await host.json("node", "force-new-group", "--i-accept-loss")
 
     unpack(plain)
-    await host.json("certs", "restore", "--new-authority")
-    await host.json("consensus", "recover", "--i-accept-loss")
+    await host.json("node", "restore-keys", "--new-authority")
+    await host.json("node", "force-new-group", "--i-accept-loss")
     assert host.keys.authority.read_bytes() != before[host.keys.authority]
     assert verify_strictly(host.keys.authority, host.keys.certificate, "sslserver")
     old, new = map(x509.load_pem_x509_certificate, (before[host.keys.certificate], host.keys.certificate.read_bytes()))

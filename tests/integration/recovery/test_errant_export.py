@@ -265,7 +265,7 @@ async def test_command_downloads_exports(lab: Lab, tmp_path: Path, capsys: pytes
 
         async def export(*arguments: str) -> int:
             options = ["--directory", str(downloads), "--nodes", str(node.node)]
-            return await asyncio.to_thread(run, ["errant", "export", *arguments, *options])
+            return await asyncio.to_thread(run, ["server", "errant", "export", *arguments, *options])
 
         assert await export(pair.server.endpoint) == 0
         assert "no errant transactions" in capsys.readouterr().out

@@ -52,7 +52,7 @@ async def test_server_with_another_key_gets_no_password_until_its_pin_is_deleted
         await server.start()
         keyless = pb.RegistryItem(server_key=pb.ServerKey(instance=key_to_proto(key), fingerprint="none"))
         for settings, pins in logins:
-            with pytest.raises(AccessDenied, match=f"`primacy server-key delete {key}`"):
+            with pytest.raises(AccessDenied, match=f"`primacy server key delete {key}`"):
                 await log_in_uncached(settings, pins)
             pins.apply(pb.WatchRegistryResponse(changed=[keyless], complete=True), first=False)
             with pytest.raises(AccessDenied, match="has changed"):

@@ -28,11 +28,13 @@ async def test_moves_and_a_switchover_report_their_result(lab: Lab, tmp_path: Pa
 
             return await eventually(attempt, within=60)
 
-        regrouped = await output_of(f"relocate {p} --regroup")
+        regrouped = await output_of(f"server relocate {p} --regroup")
         upper, lower = (r1, r2) if regrouped.endswith(f"{r1}.\n") else (r2, r1)
         assert regrouped.endswith(f"The other replicas of {p} now replicate from {upper}.\n")
-        assert f"{lower} has changed places with its source" in await output_of(f"relocate {lower} --take-source")
-        assert (await output_of(f"relocate {upper} --up")).endswith(f"{upper} now replicates from {p}.\n")
+        assert f"{lower} has changed places with its source" in await output_of(
+            f"server relocate {lower} --take-source"
+        )
+        assert (await output_of(f"server relocate {upper} --up")).endswith(f"{upper} now replicates from {p}.\n")
 
         switched = await output_of(f"switchover {p} --to {r1}")
         assert f"\nThe switchover succeeded: {r1} is now the primary, in place of\n  {p}.\n" in switched

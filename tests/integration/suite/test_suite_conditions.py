@@ -82,7 +82,7 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
 
 
 async def forget(node: SuiteNode, endpoint: str) -> None:
-    done = await primacy("forget", endpoint, "--nodes", str(node.node))
+    done = await primacy("server", "forget", endpoint, "--nodes", str(node.node))
     assert done.code == 0, done
 
 

@@ -213,7 +213,7 @@ async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(
     async with cluster.suite as suite:
         await cluster.settle()
         node = f"--nodes={suite.node(1).node}"
-        assert (await primacy("name", "set", p.endpoint, "shop", node)).code == 0
+        assert (await primacy("cluster", "name", "set", p.endpoint, "shop", node)).code == 0
         command = ("policy", "set", "shop", "--durability=strict", "--reason=test", node)
 
         refused = await primacy(*command)
@@ -230,7 +230,7 @@ async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(
         r.kill()
 
         async def advises_by_name() -> bool:
-            words = (await primacy("findings", node)).out.split()
+            words = (await primacy("status", "--full", node)).out.split()
             return "policy set shop --durability async" in " ".join(words)
 
         await cluster.until(advises_by_name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import signal
 import time
 
@@ -85,7 +86,8 @@ async def test_privileged_clients_stop_writing_to_a_primary_that_restarts_beside
         await primary.kill()
 
         async def is_dead() -> bool:
-            return "dead-primary" in (await sites.command("blockers")).out
+            blocked = json.loads((await sites.command("status --full --output json")).out).get("blocked", ())
+            return any(entry["orchestrator_code"].startswith("DeadMaster") for entry in blocked)
 
         await eventually(is_dead, within=20)
         await promoted.promote()

@@ -103,14 +103,14 @@ async def names_that_do_not_exist(node: SuiteNode, fleet: Fleet) -> None:
         return (await primacy(*line.split(), "--nodes", str(node.node))).code
 
     unknown, replica = "127.0.0.1:1", fleet["r1"].endpoint
-    assert await code(f"downtime begin {unknown} --reason x") == 3
-    assert await code(f"rule set {unknown} must") == 3
-    assert await code(f"rule set {unknown} must --force") == 0
+    assert await code(f"server downtime begin {unknown} --reason x") == 3
+    assert await code(f"server rule set {unknown} must") == 3
+    assert await code(f"server rule set {unknown} must --force") == 0
     assert await code("setting set recoverys off --reason x") == 2
     assert await code(f"topology {replica}") == 0
-    assert await code(f"recoveries --cluster {replica}") == 0
-    assert await code(f"name set {replica} shop") == 0
-    assert await code(f"name delete {replica}") == 0
+    assert await code(f"history --cluster {replica}") == 0
+    assert await code(f"cluster name set {replica} shop") == 0
+    assert await code(f"cluster name delete {replica}") == 0
 
 
 async def a_broken_replica(node: SuiteNode, fleet: Fleet) -> None:
@@ -170,7 +170,7 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     lost = await finds(node, primary, pb.FINDING_KIND_TRANSACTIONS_LOST)
     assert lost.severity == pb.SEVERITY_CRITICAL
     assert lost.gtid_set.startswith(primary.server_uuid)
-    assert lost.gtid_set in (await primacy("errant", "show", "--nodes", str(node.node))).out
+    assert lost.gtid_set in (await primacy("server", "errant", "list", "--nodes", str(node.node))).out
 
     node.kill()
     node.start()

@@ -32,7 +32,7 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
     await fleet.caught_up()
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        await operator.run("rule set {b} prefer")
+        await operator.run("server rule set {b} prefer")
         await operator.await_roles("shop", {"p": "primary", "a": "replica", "b": "replica"})
 
         node.signal(signal.SIGSTOP)
@@ -51,5 +51,5 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
         await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "diverged"})
         assert await rows(a) == [1, 2, 3], "neither has been a donor"
         for name in ("p", "b"):
-            await operator.run(f"rejoin {{{name}}}", code=1)
+            await operator.run(f"server rejoin {{{name}}}", code=1)
         await operator.run("switchover shop --to {b}", code=1)

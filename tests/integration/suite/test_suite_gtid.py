@@ -1,4 +1,4 @@
-"""`primacy gtid enable` on real servers under load, and the failover that it makes possible."""
+"""`primacy cluster enable-gtid` on real servers under load, and the failover that it makes possible."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ async def _has_rows_of(replica: LabInstance, primary: LabInstance) -> bool:
 
 async def _refuses_an_unsafe_workload(operator: Operator, primary: LabInstance) -> None:
     await primary.execute("CREATE TABLE app.plain (id INT) ENGINE = MyISAM")
-    assert "keep counting" in await operator.run("gtid enable shop --check-only --observe 100ms")
+    assert "keep counting" in await operator.run("cluster enable-gtid shop --check-only --observe 100ms")
     await primary.execute(
         "BEGIN", "INSERT INTO app.writes (id) VALUES (0)", "INSERT INTO app.plain VALUES (1)", "COMMIT"
     )
-    refusal = " ".join((await operator.run("gtid enable shop", code=1)).split())
+    refusal = " ".join((await operator.run("cluster enable-gtid shop", code=1)).split())
     assert "non-transactional table" in refusal
     assert _RESET_COUNTS in refusal
     assert (await primary.variable("enforce_gtid_consistency"), await primary.variable("gtid_mode")) == ("WARN", "OFF")
@@ -59,11 +59,13 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         await _without_gtids(fleet)
 
         async def names_the_command() -> bool:
-            return "primacy gtid enable shop" in " ".join((await operator.run("findings --advice", code=None)).split())
+            return "primacy cluster enable-gtid shop" in " ".join(
+                (await operator.run("status --all", code=None)).split()
+            )
 
         await eventually(names_the_command, within=20)
         with Writer([p], pause_s=0.01, answer_timeout_s=30) as writer:
-            assert "planned" in await operator.run("gtid enable shop --plan")
+            assert "planned" in await operator.run("cluster enable-gtid shop --plan")
             if is_mysql:
                 assert await p.variable("enforce_gtid_consistency") == "OFF"
                 await _refuses_an_unsafe_workload(operator, p)
@@ -71,14 +73,14 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
             # A replica that cannot catch up interrupts the change, and the same command completes it.
             with b.connect(account=b.credentials.management) as holder, holder.cursor() as cursor:
                 cursor.execute("FLUSH TABLES WITH READ LOCK")
-                stopped = await operator.run("gtid enable shop --observe 500ms --step-timeout 3s", code=1)
+                stopped = await operator.run("cluster enable-gtid shop --observe 500ms --step-timeout 3s", code=1)
                 assert "not within 3 s" in " ".join(stopped.split())
                 assert not is_mysql or await p.variable("gtid_mode") == "ON_PERMISSIVE"
-            assert "All members of shop now use GTIDs." in await operator.run("gtid enable shop")
+            assert "All members of shop now use GTIDs." in await operator.run("cluster enable-gtid shop")
             count = writer.count
             await eventually(lambda: writer.count > count + 10, within=20)
         assert writer.count == writer.offered
-        assert "already uses GTIDs" in await operator.run("gtid enable shop", code=1)
+        assert "already uses GTIDs" in await operator.run("cluster enable-gtid shop", code=1)
 
         # Without GTIDs, a failover loses a replica that is behind the others.
         for replica in (a, b):
@@ -86,7 +88,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         await b.execute("STOP REPLICA IO_THREAD")
         await p.execute("INSERT INTO app.writes (id) VALUES (-1)")
         await eventually(partial(_has_rows_of, a, p), within=20)
-        await operator.run("rule set {b} must-not")
+        await operator.run("server rule set {b} must-not")
         p.kill()
         await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
         await p.start(*(["--gtid-mode=OFF", "--enforce-gtid-consistency=OFF"] if is_mysql else []), persisted=is_mysql)
@@ -107,24 +109,24 @@ async def test_interrupted_change_is_reported_survives_a_failover_and_is_complet
         async def prints(command: str, text: str) -> bool:
             return text in " ".join((await operator.run(command, code=None)).split())
 
-        await operator.run("rule set {b} must-not")
+        await operator.run("server rule set {b} must-not")
         await switch_gtid_off(*fleet)
         await p.execute("CREATE TABLE shop.orders (id INT)")  # Without a key, a repeated row causes no error.
         for number, mode in enumerate(("OFF_PERMISSIVE", "ON_PERMISSIVE")):
             for server in fleet:
                 await server.execute(f"SET GLOBAL gtid_mode = {mode}")
             await p.execute(f"INSERT INTO shop.orders VALUES ({number})")
-        await eventually(partial(prints, "status", "primacy gtid enable shop"), within=40)
+        await eventually(partial(prints, "status", "primacy cluster enable-gtid shop"), within=40)
 
         p.kill()
         await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
         await eventually(partial(prints, "status", "the last writes may be lost"), within=20)
         await p.start("--gtid-mode=ON_PERMISSIVE")
         await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
-        await eventually(partial(prints, "blockers", f"primacy forget {p.endpoint}"), within=20)
+        await eventually(partial(prints, "status --full", f"primacy server forget {p.endpoint}"), within=20)
         p.kill()
-        await eventually(partial(prints, "findings", "server-down"), within=20)
-        await operator.run("forget {p}")
+        await eventually(partial(prints, "status --full", "server-down"), within=20)
+        await operator.run("server forget {p}")
 
         # After a failed attempt to connect, the IO thread sleeps although its source is available again.
         account = f"'{fleet.credentials.replication.user}'"
@@ -136,12 +138,14 @@ async def test_interrupted_change_is_reported_survives_a_failover_and_is_complet
 
         await eventually(has_failed_to_connect, within=20)
         await a.execute(f"ALTER USER {account} ACCOUNT UNLOCK", "INSERT INTO shop.orders VALUES (2)")
-        await operator.run("replication start {b}")
+        await operator.run("server replication start {b}")
 
-        await operator.run("gtid enable shop")
+        await operator.run("cluster enable-gtid shop")
         assert [row["id"] for row in await b.query("SELECT id FROM shop.orders ORDER BY id")] == [0, 1, 2]
 
         async def shows_gtids() -> bool:
-            return not await prints("topology shop", "no GTIDs") and not await prints("findings", "gtid-incomplete")
+            return not await prints("topology shop", "no GTIDs") and not await prints(
+                "status --full", "gtid-incomplete"
+            )
 
         await eventually(shows_gtids, within=10)

@@ -109,7 +109,7 @@ async def test_every_public_method_takes_a_cluster_by_its_name(lab: Lab, tmp_pat
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet, within=120)
         node, replica = suite.node(1), fleet["r1"].endpoint
-        assert (await primacy("name", "set", replica, "shop", "--nodes", str(node.node))).code == 0
+        assert (await primacy("cluster", "name", "set", replica, "shop", "--nodes", str(node.node))).code == 0
         channel = node.channel(Service.RECOVERY)
 
         async def refusals(cluster: str, *, but: str = "") -> dict[str, str]:

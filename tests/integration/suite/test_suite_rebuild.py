@@ -126,7 +126,7 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
         p, by_port = fleet.primary, {server.port: server for server in fleet}
         async with managed(fleet, tmp_path) as suite:
             await suite.set_policy(rebuild_automatically=True, block_period=timedelta(seconds=1))
-            assert "never rebuilt" in (await run(suite, f"rebuild {p.endpoint}")).err
+            assert "never rebuilt" in (await run(suite, f"server rebuild {p.endpoint}")).err
 
             p.kill()
             second = by_port[key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port]
@@ -173,7 +173,7 @@ async def delayed_replica(flavor: Flavor, directory: Path, delay: str) -> AsyncI
         await fleet.caught_up()
         async with Suite(fleet, directory, nodes=1) as suite:
             await suite.settled(fleet)
-            assert (result := await run(suite, f"replication delay {r.endpoint} {delay}")).code == 0, result.err
+            assert (result := await run(suite, f"server replication delay {r.endpoint} {delay}")).code == 0, result.err
             yield suite, fleet
 
 
@@ -186,7 +186,7 @@ async def test_start_replaces_a_relay_log_that_a_power_cut_has_damaged(flavor: F
         await r.start("--read-only", "--relay-log-recovery=OFF", "--skip-slave-start")
         await insert(p, 2)
 
-        result = await run(suite, f"replication start {r.endpoint}")
+        result = await run(suite, f"server replication start {r.endpoint}")
 
         assert result.code == 0, result.err
         await eventually(lambda: has_rows(r, 1, 2), within=30, message=suite.logs)
@@ -202,7 +202,7 @@ async def test_refusal_has_the_statements_that_apply_a_delayed_relay_log(flavor:
         await eventually(partial(has_received_all, r, p), within=30)
         p.kill()
 
-        refusal = await run(suite, f"replication reset {r.endpoint}")
+        refusal = await run(suite, f"server replication reset {r.endpoint}")
 
         advice = re.search(r"first: (STOP .*? SQL_THREAD)", " ".join((refusal.out + refusal.err).split()))
         assert advice, refusal
@@ -238,7 +238,7 @@ async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(t
         (p, r), (blank,) = fleet, await lab.deploy("blank")
         async with managed(fleet, tmp_path, blank) as suite:
             await suite.discover(blank)
-            rebuild = f"rebuild {blank.endpoint} --cluster {p.endpoint}"
+            rebuild = f"server rebuild {blank.endpoint} --cluster {p.endpoint}"
             await start(suite, rebuild)
             assert "nor blank" in (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
             assert await is_writable(blank)
@@ -276,7 +276,7 @@ async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path
         async with managed(fleet, tmp_path) as suite:
             await r2.execute("SET GLOBAL clone_enable_compression = ON")
             await r2.execute("SET GLOBAL clone_max_concurrency = 1, GLOBAL clone_max_data_bandwidth = 1")
-            await start(suite, f"rebuild {r2.endpoint}")
+            await start(suite, f"server rebuild {r2.endpoint}")
 
             async def shows_progress() -> bool:
                 return any("copied" in recovery.steps[-1].outcome for recovery in await suite.node(1).recoveries())
@@ -285,11 +285,11 @@ async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path
             p.kill()
             assert key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port == r1.port
             await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_CANCELLED)
-            assert "was not completed" in (await run(suite, f"rejoin {r2.endpoint}")).err
+            assert "was not completed" in (await run(suite, f"server rejoin {r2.endpoint}")).err
 
             await r2.execute("SET GLOBAL clone_max_data_bandwidth = 0, GLOBAL clone_enable_compression = OFF")
             async with supervised(r2):
-                await start(suite, f"rebuild {r2.endpoint}")
+                await start(suite, f"server rebuild {r2.endpoint}")
                 await newest(suite, pb.RECOVERY_KIND_REBUILD)
             await insert(r1, 2)
             await eventually(lambda: has_rows(r2, 1, 2), within=10)
@@ -315,7 +315,7 @@ async def test_withheld_privileges_are_reported_before_anything_is_changed(tmp_p
                 return "a rebuild would fail" in (await run(suite, "status")).out
 
             async def error_of_rebuild() -> str:
-                await start(suite, f"rebuild {r.endpoint}")
+                await start(suite, f"server rebuild {r.endpoint}")
                 error = (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
                 assert "may be gone" not in error
                 return error
@@ -376,7 +376,7 @@ async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: P
             await p.execute(f"CREATE TABLE {table} (id INT NOT NULL) ENGINE={engine}", f"INSERT {table} VALUES (7)")
         async with managed(fleet, tmp_path) as suite:
             operator = Operator(suite, fleet)
-            for command in ("rebuild {r}", "rebuild {r} --plan"):
+            for command in ("server rebuild {r}", "server rebuild {r} --plan"):
                 refusal = " ".join((await operator.run(command, code=1)).split())
                 assert all(f"app.in_{engine.lower()} ({engine})" in refusal for engine in engines), refusal
                 assert "--rebuild-by-hook" in refusal
@@ -413,13 +413,13 @@ async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_pa
         )
         async with managed(fleet, tmp_path, damage=damage) as suite, changing_tables(p):
             operator = Operator(suite, fleet)
-            await operator.run("rebuild {r}", code=1)
+            await operator.run("server rebuild {r}", code=1)
             error = (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
             faults = "app.ledger is empty, app.o'dd\\`% is missing, app.old has the engine Aria instead of MyISAM"
             assert f"stays detached: {faults};" in error
             await operator.await_roles("{p}", {"p": "primary", "r": "copying"})
             assert not await r.query("SHOW ALL SLAVES STATUS")
-            for command in ("rejoin {r}", "switchover {p} --to {r}", "adopt {r} --accept-loss"):
+            for command in ("server rejoin {r}", "switchover {p} --to {r}", "adopt {r} --accept-loss"):
                 await operator.run(command, code=1)
             assert (await suite.node(1).health()).clusters[0].verdict != health_pb2.VERDICT_HEALTHY
 
@@ -428,12 +428,12 @@ async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_pa
             login = f"MASTER_USER='{account.user}', MASTER_PASSWORD='{account.password}', MASTER_SSL=0"
             change = f"CHANGE MASTER TO MASTER_HOST='{p.host}', MASTER_PORT={p.port}, {login}"
             damage[:] = [change, "START SLAVE", "SELECT unknown_column"]
-            await operator.run("rebuild {r}", code=1)
+            await operator.run("server rebuild {r}", code=1)
             assert not await r.query("SHOW ALL SLAVES STATUS")
             await operator.await_roles("{p}", {"p": "primary", "r": "copying"})
 
             damage.clear()
-            await start(suite, f"rebuild {r.endpoint}")
+            await start(suite, f"server rebuild {r.endpoint}")
             steps = (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps
             assert any(step.kind == pb.STEP_KIND_COMPARE and "app.cache" in step.outcome for step in steps)
             await operator.await_roles("{p}", {"p": "primary", "r": "replica"})
@@ -449,19 +449,19 @@ async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Fla
         p, x, y = fleet = await lab.deploy("p -> x(y)", flavor=flavor)
         async with managed(fleet, tmp_path) as suite, supervised(x), supervised(y):
             operator = Operator(suite, fleet)
-            await operator.run("name set {p} shop")
+            await operator.run("cluster name set {p} shop")
             await operator.await_roles("shop", {"p": "primary", "x": "replica", "y": "replica"})
-            await operator.run("standby set {x} --of shop --name dr")
-            await operator.run("standby unset dr")
+            await operator.run("cluster standby set {x} --of shop --name dr")
+            await operator.run("cluster standby unset dr")
             await eventually(partial(_are_published, suite, 2), within=20)
-            await operator.run("read-only {x} off")
+            await operator.run("server read-only {x} off")
             await insert(x, 4711)
             await insert(p, 2)
             await eventually(lambda: has_rows(y, 1, 4711), within=10)
 
-            assert "--rebuild" in await operator.run("standby set dr --of shop", code=1)
-            assert "--rebuild" in await operator.run("rebuild {x} --cluster shop", code=1)
-            command = "standby set dr --of shop --rebuild"
+            assert "--rebuild" in await operator.run("cluster standby set dr --of shop", code=1)
+            assert "--rebuild" in await operator.run("server rebuild {x} --cluster shop", code=1)
+            command = "cluster standby set dr --of shop --rebuild"
             if flavor is Flavor.MARIADB:
                 assert "--force" in await operator.run(command, code=1)
                 command += " --force"
@@ -477,7 +477,7 @@ async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Fla
             for server in (x, y):
                 await eventually(partial(has_rows, server, 1, 2, 3), within=20)
             assert any("4711" in file.read_text() for file in (tmp_path / "suite").rglob("*.sql"))
-            assert "already a standby" in await operator.run("standby set dr --of shop --rebuild")
+            assert "already a standby" in await operator.run("cluster standby set dr --of shop --rebuild")
 
             async def has_one_channel_from_shop() -> bool:
                 return len(await p.query("SHOW REPLICAS" if flavor is Flavor.MYSQL else "SHOW SLAVE HOSTS")) == 1
@@ -506,8 +506,8 @@ async def test_single_server_gets_its_first_replica(flavor: Flavor, tmp_path: Pa
             await p.shutdown()
             await p.start(*without_gtids)
             if flavor is Flavor.MYSQL:
-                await eventually(partial(is_refused, f"`primacy gtid enable {p.endpoint}`"), within=20)
-                await operator.run("gtid enable {p} --observe 1s")
+                await eventually(partial(is_refused, f"`primacy cluster enable-gtid {p.endpoint}`"), within=20)
+                await operator.run("cluster enable-gtid {p} --observe 1s")
             await eventually(partial(is_refused, "grant it REPLICATION SLAVE"), within=20)
             await p.execute(
                 "SET sql_log_bin = 0",

@@ -27,7 +27,7 @@ async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("pause shop --reason upgrade")
-        assert "paused by" in await operator.run("members shop")
+        assert "paused by" in await operator.run("topology shop")
 
         async def reports_pause() -> bool:
             (cluster,) = (await suite.node(1).health()).clusters
@@ -42,7 +42,7 @@ async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp
         assert f"{fleet['a'].endpoint} replaces {fleet['p'].endpoint}" in await operator.run("resume shop")
         await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
         await suite.settled(fleet, primary=fleet["a"])
-        assert "paused" not in await operator.run("members shop")
+        assert "paused" not in await operator.run("topology shop")
 
 
 @FLAVORS
@@ -72,12 +72,12 @@ async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path
     fleet = await lab.deploy("p -> a(c) b")
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        assert "has the source" in await operator.run("split {a} --name archive", code=1)
+        assert "has the source" in await operator.run("cluster split {a} --name archive", code=1)
         await promote_by_hand(fleet["a"])
         await fleet["a"].execute("CREATE DATABASE archive")
-        assert "another cluster has the name" in await operator.run("split {a} --name shop", code=1)
+        assert "another cluster has the name" in await operator.run("cluster split {a} --name shop", code=1)
 
-        await operator.run("split {a} --name archive")
+        await operator.run("cluster split {a} --name archive")
         node.kill()
         node.start()
         await suite.leader()
@@ -100,18 +100,18 @@ async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab,
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await suite.set_policy(durability=Durability.STRICT)
-        assert "still replicates from" in await operator.run("forget {c}", code=1)
-        assert "is the primary" in await operator.run("forget {p}", code=1)
+        assert "still replicates from" in await operator.run("server forget {c}", code=1)
+        assert "is the primary" in await operator.run("server forget {p}", code=1)
 
         fleet["c"].kill()
-        await operator.run("forget {c}")
+        await operator.run("server forget {c}")
         node.kill()
         node.start()
         await assert_conditions(node, set(), within=90)
         assert fleet["c"].endpoint not in await node.instances()
         await operator.await_roles("shop", {"p": "primary", "a": "replica", "b": "replica"})
 
-        await operator.run("forget --cluster shop")
+        await operator.run("cluster forget shop")
         assert not await node.instances()
         await suite.discover(fleet["p"])
         await operator.await_roles("{p}", {"p": "primary", "a": "replica", "b": "replica"})
@@ -122,7 +122,7 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
     fleet = await lab.deploy("p -> a b", flavor=flavor)
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        await operator.run("partner set {a}")
+        await operator.run("cluster partner set {a}")
         await replicate(fleet["p"], fleet["a"])
 
         async def is_pair() -> bool:
@@ -140,8 +140,8 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
                 await eventually(partial(replica.query, f"SHOW DATABASES LIKE 'on_{active}'"), within=20)
             await assert_conditions(node, set())
             assert await is_pair()
-            listed = (await operator.run("members shop")).splitlines()
-            assert [row.split()[0] for row in listed if "co-primary" in row] == [fleet[passive].endpoint]
+            listed = (await operator.run("topology shop")).splitlines()
+            assert [row.split()[0] for row in listed if "declared co-primary" in row] == [fleet[passive].endpoint]
 
 
 async def test_cluster_that_has_healed_is_failed_over_again(lab: Lab, tmp_path: Path) -> None:

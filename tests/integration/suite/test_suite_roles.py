@@ -53,7 +53,7 @@ async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replace
     p, a, b = fleet
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("rule set {a} prefer")
+        await operator.run("server rule set {a} prefer")
         for number in range(1, 20):
             await insert(p, number)
         await fleet.caught_up()
@@ -64,8 +64,8 @@ async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replace
         await a.start("--read-only=OFF", *(["--super-read-only=OFF"] if flavor is Flavor.MYSQL else []))
         await eventually(partial(is_read_only, a), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
         await remedy(suite, "primacy acknowledge")
-        await operator.run("rebuild {b}", code=1)
-        await operator.run("read-only {a} off", code=1)
+        await operator.run("server rebuild {b}", code=1)
+        await operator.run("server read-only {a} off", code=1)
 
         await operator.run("acknowledge --all --reason seen")
 
@@ -91,7 +91,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
             return not (await suite.node(1).instances())[p.endpoint].reading.last_check_valid
 
         await eventually(is_down, within=20)
-        await operator.run("forget {p}")
+        await operator.run("server forget {p}")
         await p.start("--read-only=ON")
         await p.execute("RESET MASTER" if flavor is Flavor.MARIADB else "RESET BINARY LOGS AND GTIDS")
         await replicate(p, other.primary)
@@ -100,7 +100,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
             await suite.discover(server)
 
         async def has_joined() -> bool:
-            return p.endpoint in await operator.run(f"members {other.primary.endpoint}")
+            return p.endpoint in await operator.roles(other.primary.endpoint)
 
         await eventually(has_joined, within=30, retry_on=AssertionError, message=suite.logs)
         await operator.run(f"switchover {other.primary.endpoint} --to {p.endpoint}")
@@ -141,13 +141,15 @@ async def test_closed_writes_are_no_alarm_and_outlast_a_failover(lab: Lab, tmp_p
     p, a, b = fleet
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("rule set {a} prefer")
+        await operator.run("server rule set {a} prefer")
         await insert(p, 1)
-        await operator.run("read-only {p} on --reason moved")
+        await operator.run("server read-only {p} on --reason moved")
 
         async def is_closed_without_alarm() -> bool:
             status = " ".join((await operator.run("status shop --full")).split())
-            return all(text in status for text in ("(moved)", "no server accepts any", f"read-only {p.endpoint} off"))
+            return all(
+                text in status for text in ("(moved)", "no server accepts any", f"server read-only {p.endpoint} off")
+            )
 
         await eventually(is_closed_without_alarm, within=30, retry_on=AssertionError, message=suite.logs)
 
@@ -159,7 +161,7 @@ async def test_closed_writes_are_no_alarm_and_outlast_a_failover(lab: Lab, tmp_p
         await operator.run("switchover shop --to {b}")
         assert [await is_read_only(server) for server in fleet] == [True, True, True]
 
-        await operator.run("read-only {b} off")
+        await operator.run("server read-only {b} off")
         await insert(b, 2)
 
         async def have_replicated() -> bool:

@@ -59,7 +59,7 @@ async def _await_story(suite: Suite, start: str, *, is_critical: bool) -> None:
 
 
 async def _new_token(operator: Operator, name: str, file: Path) -> None:
-    (token,) = set(re.findall(r"primacy_[\w-]+", await operator.run(f"token create {name} --expires 1d")))
+    (token,) = set(re.findall(r"primacy_[\w-]+", await operator.run(f"access token create {name} --expires 1d")))
     await asyncio.to_thread(file.write_text, token)
 
 
@@ -73,7 +73,7 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
         await _new_token(operator, "haproxy", token_file)
         async with haproxy_of(suite, fleet, token_file=token_file) as (proxy, cluster, _):
             await _await_route(proxy, cluster, fleet["p"])
-            await operator.run("token revoke haproxy --reason test")
+            await operator.run("access token revoke haproxy --reason test")
             await eventually(lambda: proxy.log.count(" 401 ") >= 3, within=30, message=lambda: proxy.log)
 
             for command in ("switchover shop", "switchover shop --plan", "drain {p}", "roll shop -- false"):
@@ -88,9 +88,9 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
             await _await_route(proxy, cluster, fleet["r1"])
             await _await_story(suite, "writes work", is_critical=False)
 
-        (name,) = set(re.findall(r"routing forget (\S+)`", await _output(operator, "switchover shop", code=1)))
-        await operator.run(f"routing forget {name}")
-        assert "no gateway knows" in await operator.run(f"routing forget {name}", code=None)
+        (name,) = set(re.findall(r"router forget (\S+)`", await _output(operator, "switchover shop", code=1)))
+        await operator.run(f"router forget {name}")
+        assert "no gateway knows" in await operator.run(f"router forget {name}", code=None)
         await operator.run("switchover shop")
 
 
@@ -107,7 +107,7 @@ async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, behind_proxies=True)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("rule set {r1} prefer --reason test")
+        await operator.run("server rule set {r1} prefer --reason test")
         async with haproxy_of(suite, fleet, source) as (proxy, cluster, _):
             await _await_route(proxy, cluster, fleet["p"])
             await fleet["r1"].cut_off([proxy.process.pid])
@@ -136,7 +136,7 @@ async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdo
             assert "has stopped following the nodes" in await _output(operator, "switchover shop", code=1)
 
             await restart_with_agent(Installation(lab, fleet, suite, cluster, port, tmp_path))
-            assert "switchover" in await operator.run("recoveries")
+            assert "switchover" in await operator.run("history --recoveries")
             await _await_story(suite, "applications do not reach the primary. The router", is_critical=True)
 
             proxy.process.signal(signal.SIGCONT)

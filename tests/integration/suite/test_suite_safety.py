@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 from functools import partial
 from pathlib import Path
@@ -50,7 +51,8 @@ async def failover_of(suite: Suite) -> pb.Recovery:
 
 async def blocked_because(suite: Suite, text: str) -> None:
     async def is_blocked() -> bool:
-        assert text in (await command(suite, "blockers", "--output", "json")).out
+        done = await command(suite, "status", "--full", "--output", "json")
+        assert text in json.dumps(json.loads(done.out).get("blocked", []), ensure_ascii=False)
         return True
 
     await eventually(is_blocked, within=40, message=suite.logs)
@@ -139,7 +141,7 @@ async def test_primary_that_restarts_without_transactions_of_a_replica_is_replac
         shutil.move(tmp_path / "flushed", p.data)
         await p.start("--super-read-only=ON")
 
-        refused = await command(suite, "read-only", p.endpoint, "off")
+        refused = await command(suite, "server", "read-only", p.endpoint, "off")
         assert f"which {p.endpoint} lacks" in " ".join((refused.out + refused.err).split()), refused
         await switch_recoveries(suite, "on")
         assert (await failover_of(suite)).loss.state == pb.Loss.STATE_UNKNOWN
@@ -156,7 +158,7 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
         await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
         for replica in (r1, r2):
             await eventually(partial(was_read, suite, replica), within=20, retry_on=KeyError)
-        done = await command(suite, "rule", "set", r1.endpoint, "prefer")
+        done = await command(suite, "server", "rule", "set", r1.endpoint, "prefer")
         assert done.code == 0, done
         p.kill()
         failover = await failover_of(suite)

@@ -61,14 +61,14 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
             assert list(await node.primaries()) == [fleet[name].endpoint]
 
         await eventually(are_published, within=60, retry_on=grpc.aio.AioRpcError)
-        await operator.run("name set {p} shop")
-        await operator.run("name set {x} dr")
+        await operator.run("cluster name set {p} shop")
+        await operator.run("cluster name set {x} dr")
 
         with Writer([fleet["p"]], first_id=1_000_000, pause_s=0.02) as writer:
             await _await_writes(writer)
-            assert "replicates from" in await operator.run("standby set dr --of shop")
+            assert "replicates from" in await operator.run("cluster standby set dr --of shop")
             await await_primary("p")
-            (standby,) = json.loads(await operator.run("standby show dr --output json"))["standbys"]
+            (standby,) = json.loads(await operator.run("cluster standby show dr --output json"))["standbys"]
             assert (standby["primary"], standby.get("problem", "")) == (fleet["x"].endpoint, "")
             assert fleet["y"].endpoint in (await operator.run("topology shop")).partition("standby dr:")[2]
             assert "is a standby of shop" in await operator.run("failover dr", code=None)
@@ -87,6 +87,6 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
         await eventually(partial(_have_equal_checksums, fleet), within=30)
         assert not await writer.lost_ids(fleet["p"])
 
-        await operator.run("standby unset dr")
+        await operator.run("cluster standby unset dr")
         await eventually(are_published, within=20)
         await operator.await_roles("shop", {"p": "primary", "a": "replica"})

@@ -198,15 +198,15 @@ async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> Non
 
         async with _recorded(node) as streams:
             await compare_after(
-                f"name set {primary} shop",
-                f"tag set {replica} role=backup",
-                f"downtime begin {replica} --for 2s --reason test",
+                f"cluster name set {primary} shop",
+                f"server tag set {replica} role=backup",
+                f"server downtime begin {replica} --for 2s --reason test",
                 "setting set recoveries off --reason test",
             )
             fleet.primary.kill()
             await eventually(outage_has_lasted, within=60, message=suite.logs)
             await compare_after()
-            await compare_after("name delete shop", f"tag delete {replica} role")
+            await compare_after("cluster name delete shop", f"server tag delete {replica} role")
 
             recovery_id = (await _call(node, "StartFailover", cluster=primary)).recovery.recovery_id
             progress = [
@@ -215,7 +215,7 @@ async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> Non
             ]
             assert progress[-1] == (await _call(node, "GetRecovery", recovery_id=recovery_id)).recovery
             await compare_after()
-            await compare_after("acknowledge --all --reason test", f"forget {primary}")
+            await compare_after("acknowledge --all --reason test", f"server forget {primary}")
 
 
 async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab, tmp_path: Path) -> None:
@@ -227,7 +227,7 @@ async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab
         nodes, successor = f"{first.node},{second.node},{leader.node}", fleet["r1"].endpoint
 
         async def shows_successor(nodes: str) -> None:
-            done = await primacy("primaries", "--nodes", nodes)
+            done = await primacy("cluster", "primaries", "--nodes", nodes)
             assert (done.code, done.err, successor in done.out) == (0, "", True), done
 
         async with Client([first.node], 10) as client:
@@ -259,5 +259,5 @@ async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab
 
         leader.kill()
         second.kill()
-        done = await primacy("primaries", "--nodes", nodes)
+        done = await primacy("cluster", "primaries", "--nodes", nodes)
         assert (done.code, "may be outdated" in done.err) == (4, True)

@@ -50,7 +50,7 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 async def status_advises(command: str) -> bool:
                     return f"`primacy {command}`" in str(await node.health())
 
-                accept_key = f"server-key delete {rebuilt.endpoint}"
+                accept_key = f"server key delete {rebuilt.endpoint}"
                 await eventually(lambda: status_advises(f"discover 127.0.0.1:{hostile.ports[0]}"), within=30)
                 await eventually(lambda: status_advises(accept_key), within=30, message=suite.logs)
                 await primacy(*accept_key.split(), "--nodes", str(node.node))

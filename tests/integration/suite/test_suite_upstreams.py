@@ -45,11 +45,11 @@ async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
     await suite.leader()
     await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
     await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
-    await operator.run("name set {p} shop")
+    await operator.run("cluster name set {p} shop")
     await start_import(fleet["p"], fleet["x"])
 
     async def is_found() -> bool:
-        return "legacy: found" in await operator.run("members {p}")
+        return "legacy: found" in await operator.run("topology {p}")
 
     await eventually(is_found, within=20, message=suite.logs)
 
@@ -66,7 +66,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
 
         with Writer([source], first_id=_IMPORTED, pause_s=0.02), Writer([fleet["p"], fleet["a"]], pause_s=0.02):
             assert "not accepted as an upstream" in await operator.run("switchover shop --to {a}", code=1)
-            await operator.run("upstream accept shop")
+            await operator.run("cluster upstream accept shop")
             assert f"upstream-{account.user}" in await operator.run("switchover shop --to {a}", code=1)
             assert await is_replicating(fleet["p"])
 
@@ -94,9 +94,9 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
             "SHOW REPLICA STATUS" if flavor is Flavor.MYSQL else "SHOW ALL SLAVES STATUS"
         )
         assert status["Replicate_Wild_Ignore_Table"] == r"private.%,mysql.rds\_%"
-        assert "switchover" in await operator.run("recoveries")
+        assert "switchover" in await operator.run("history --recoveries")
 
-        await operator.run("upstream remove shop")
+        await operator.run("cluster upstream remove shop")
         assert not await _channels(fleet["a"])
         assert account.password not in str(await node.recoveries())
 
@@ -110,12 +110,12 @@ async def test_filters_that_a_restart_has_reset_are_reported(lab: Lab, tmp_path:
         operator = Operator(suite, fleet)
         await _import_into_shop(suite, fleet)
         (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
-        await operator.run("upstream accept shop")
+        await operator.run("cluster upstream accept shop")
         await operator.run("setting set recoveries off --reason restart")
         await fleet["p"].restart()
 
         async def is_reported() -> bool:
-            return "differs in its filters" in await operator.run("findings --output json", code=None)
+            return "differs in its filters" in await operator.reported("findings")
 
         await eventually(is_reported, within=60, message=suite.logs)
 
@@ -136,9 +136,9 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
 
         await _import_into_shop(suite, fleet)
         file.write_text("mistyped")
-        await operator.run("upstream accept shop")
+        await operator.run("cluster upstream accept shop")
         await await_status("upstream-password")
-        for command in ("switchover shop --to {a}", "replication restart {p}"):
+        for command in ("switchover shop --to {a}", "server replication restart {p}"):
             refusal = await operator.run(command, code=1)
             assert file.name in refusal
             assert "RESET" not in refusal
@@ -150,23 +150,23 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
         await source.execute("SET sql_log_bin = 0", rotation, "SET sql_log_bin = 1")
         file.write_text(account.password)
         assert "1045" in await operator.run("switchover shop --to {a}", code=1)
-        await operator.run("upstream accept shop --no-login-check")
+        await operator.run("cluster upstream accept shop --no-login-check")
         await await_status("a dry run promotes")
 
-        await operator.run("upstream accept shop --login-check")
+        await operator.run("cluster upstream accept shop --login-check")
         await await_status("upstream-password")
         file.write_text("after-rotation")
-        await operator.run("replication restart {p}")
+        await operator.run("server replication restart {p}")
         assert await _is_importing(fleet["p"])
         await await_status("a dry run promotes")
 
         file.write_text("mistyped")
         fleet["p"].kill()
-        repair = f"replication start {fleet['a'].endpoint} --channel legacy"
+        repair = f"server replication start {fleet['a'].endpoint} --channel legacy"
         await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
 
         async def is_repair_shown() -> bool:
-            findings = await operator.run("findings --output json", code=None)
+            findings = await operator.reported("findings")
             return file.name in findings and repair in findings
 
         await eventually(is_repair_shown, within=40, message=suite.logs)
@@ -199,25 +199,25 @@ async def test_odd_names_and_error_texts_break_no_list(lab: Lab, tmp_path: Path)
         async def shows(command: str, text: str) -> bool:
             return text in await operator.run(command, code=None)
 
-        await eventually(partial(shows, "members {p}", ": found"), within=20)
-        await operator.run("upstream accept {p}")
+        await eventually(partial(shows, "topology {p}", ": found"), within=20)
+        await operator.run("cluster upstream accept {p}")
         await operator.run("switchover {p} --to {a}")
         assert await _channels(a) == [odd]
 
         await source.execute("SET sql_log_bin = 0", f"CREATE TABLE app.`{odd}` (text TEXT)")
         await source.execute("SET NAMES latin1", f"INSERT INTO app.`{odd}` VALUES ('é')")
-        await eventually(partial(shows, "findings --output json", "1146"), within=30, message=suite.logs)
+
+        async def is_reported() -> bool:
+            return "1146" in await operator.reported("findings")
+
+        await eventually(is_reported, within=30, message=suite.logs)
         lists = (
-            "status --full",
+            "status --all",
             "topology",
-            "findings",
-            "blockers",
-            "recoveries",
-            "audit",
-            "members {a}",
+            "history --recoveries --calls --blocked --findings --all --limit 999",
             "explain {a}",
         )
-        for command in (*lists, *(f"recoveries {recovery.recovery_id}" for recovery in await node.recoveries())):
+        for command in (*lists, *(f"history {recovery.recovery_id}" for recovery in await node.recoveries())):
             for option in ("", " --output json"):
                 output = await operator.run(command + option, code=None)
                 assert "\x1b" not in output

@@ -178,7 +178,12 @@ class Checker:
         keeps_primary = {"acknowledge": "setback", "adopt": "accept_loss"}.get(command.name)
         if keeps_primary is not None and command.values[keeps_primary] and server is cluster.published:
             cluster.accept(cluster.writes.keys() - server.data.rows)
-        elif command.name in ("relocate", "replication reset", "replication stop", "read-only"):
+        elif command.name in (
+            "server relocate",
+            "server replication reset",
+            "server replication stop",
+            "server read-only",
+        ):
             cluster.touched.add(server)
 
     def after_command(self, command: Command, exit_code: Exit) -> None:
@@ -192,7 +197,7 @@ class Checker:
             self.orders.accepted_successor = ""  # No publication has used it up: the operator has kept the primary.
             cluster.accept(cluster.writes.keys() - server.data.rows)
             cluster.promote(server)
-        elif command.name == "forget":
+        elif command.name == "server forget":
             cluster.forgotten |= {server} if server.is_gone else set()
             cluster.accept(
                 server.data.rows.difference(*(other.data.rows for other in cluster.members if other is not server))
@@ -201,13 +206,13 @@ class Checker:
             self.statements.judge_drained(command.target)
         elif command.name == "undrain" and not command.values["force"]:
             self.statements.judge_undrained(server)
-        elif command.name in ("rejoin", "rebuild"):
+        elif command.name in ("server rejoin", "server rebuild"):
             cluster.touched.discard(server)
 
     def _switches_primary(self, command: Command, server: Server) -> bool:
         """Return whether a command closes or opens the first cluster. Beside another writer, `on` does neither."""
         cluster = self._clusters[0]
-        if command.name != "read-only" or not command.changes_something or server is not cluster.published:
+        if command.name != "server read-only" or command.values["plan"] or server is not cluster.published:
             return False
         tops = (member for member in cluster.members if member is not server and member.data.channel is None)
         return command.values["value"] == "off" or not any(top.runs and top.admits(Account.APPLICATION) for top in tops)

@@ -23,8 +23,8 @@ _NOT_STORED: Final = (Exit.USAGE, Exit.NOT_FOUND)
 _BRAKE: Final = 10
 """The default of `brake.recoveries` in a small fleet."""
 _SWITCHES: Final = {
-    "downtime begin": ("downtime", True),
-    "downtime end": ("downtime", False),
+    "server downtime begin": ("downtime", True),
+    "server downtime end": ("downtime", False),
     "pause": ("pause", True),
     "resume": ("pause", False),
     "drain": ("drain", True),
@@ -122,7 +122,7 @@ class Orders:
             self.policies.pop()
         elif (command.name, command.target) == ("setting set", "brake.recoveries") and is_done:
             self.world.loop.call_later(_SPREAD_S, self.brakes.pop, 0)
-        elif command.name == "upstream accept":
+        elif command.name == "cluster upstream accept":
             self.has_accepted_import |= is_done
         elif command.name == "acknowledge" and is_done and not command.values["setback"]:
             self.surely_acknowledged_s = self.acknowledged_s

@@ -23,7 +23,7 @@ def shown(**changes: object) -> str:
     record.CopyFrom(SWITCHED)
     record.MergeFrom(pb.AuditRecord(**changes))  # type: ignore[arg-type]
     (text,) = audit_lines([record])
-    return plain(text)[21:]
+    return plain(text)[22:]
 
 
 def test_call_is_one_line_with_what_it_changed() -> None:
@@ -44,7 +44,3 @@ def test_call_is_one_line_with_what_it_changed() -> None:
 )
 def test_line_names_what_is_unusual(changes: dict[str, object], part: str) -> None:
     assert part in shown(**changes)
-
-
-def test_no_record_is_said() -> None:
-    assert [plain(each) for each in audit_lines([])] == ["no such call is recorded"]

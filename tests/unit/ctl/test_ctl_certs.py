@@ -1,4 +1,4 @@
-"""`primacy certs`: what it signs is accepted, and has the role that was asked for."""
+"""`primacy access authority`: what it signs is accepted, and has the role that was asked for."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from services.shared.runtime.roles import ROLE_URI
 
 
 def run(directory: Path, *arguments: str) -> dict[str, str]:
-    result = CliRunner().invoke(app, ["certs", *arguments, "--directory", str(directory), "--output", "json"])
+    result = CliRunner().invoke(
+        app, ["access", "authority", *arguments, "--directory", str(directory), "--output", "json"]
+    )
     if result.exception is not None:
         raise result.exception
     answer: dict[str, str] = json.loads(result.output)
@@ -31,7 +33,7 @@ def role_in(file: Path) -> str:
 
 
 async def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
-    for command in (("init",), ("node", "node1", "--host", "127.0.0.1"), ("user", "ann")):
+    for command in (("create",), ("sign-node", "node1", "--host", "127.0.0.1"), ("sign-user", "ann")):
         run(tmp_path, *command)
 
     def strict(purpose: ssl.Purpose, name: str) -> ssl.SSLContext:
@@ -55,10 +57,10 @@ async def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
 
 def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
     directory = tmp_path / "certs"
-    run(directory, "init")
-    run(directory, "node", "node1", "--host", "db1.example")
-    made = run(directory, "user", "ann", "--role", "admin")
-    run(directory, "user", "bob")
+    run(directory, "create")
+    run(directory, "sign-node", "node1", "--host", "db1.example")
+    made = run(directory, "sign-user", "ann", "--role", "admin")
+    run(directory, "sign-user", "bob")
     assert made["role"] == "admin"
     for key in directory.glob("*.key"):
         assert key.stat().st_mode & 0o077 == 0, key
@@ -72,7 +74,7 @@ def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
     assert serving == [True, False, False], "a person cannot impersonate a host"
 
     before = Path(made["cert_file"]).read_bytes()
-    run(directory, "user", "ann", "--role", "operator")
+    run(directory, "sign-user", "ann", "--role", "operator")
     assert Path(made["cert_file"]).read_bytes() != before
     assert role_in(directory / "ann.pem") == "operator"
 
@@ -80,9 +82,9 @@ def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        pytest.param(("user", "ann"), "certs init", id="no-authority"),
-        pytest.param(("user", "../ann"), "name", id="name-that-is-a-path"),
-        pytest.param(("user", "ann", "--role", "node"), "is not a role", id="node-for-a-person"),
+        pytest.param(("sign-user", "ann"), "access authority create", id="no-authority"),
+        pytest.param(("sign-user", "../ann"), "name", id="name-that-is-a-path"),
+        pytest.param(("sign-user", "ann", "--role", "node"), "is not a role", id="node-for-a-person"),
     ],
 )
 def test_what_cannot_be_signed_is_refused(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
@@ -91,6 +93,6 @@ def test_what_cannot_be_signed_is_refused(tmp_path: Path, arguments: tuple[str, 
 
 
 def test_authority_is_never_replaced(tmp_path: Path) -> None:
-    run(tmp_path, "init")
+    run(tmp_path, "create")
     with pytest.raises(CtlError, match="has an authority"):
-        run(tmp_path, "init")
+        run(tmp_path, "create")

@@ -1,4 +1,4 @@
-"""The file of a node: what the services read from it, and what `primacy config` reports."""
+"""The file of a node: what the services read from it, and what `primacy node config` reports."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_mistake_in_the_table_of_one_service_does_not_stop_another(tmp_path: Pat
 
 def checked(directory: Path, text: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
     file = written(directory, text)["PRIMACY_CONFIG"]
-    code = run(["config", "check", file, "--output", "json"])
+    code = run(["node", "config", "check", file, "--output", "json"])
     mistakes = json.loads(capsys.readouterr().out)["mistakes"]
     assert code == (1 if mistakes else 0)
     return [": ".join(filter(None, mistake.values())).replace(f"{directory}/", "") for mistake in mistakes]
@@ -128,7 +128,7 @@ def test_show_has_the_origin_of_each_value_and_no_secret(
     file = written(tmp_path, text)["PRIMACY_CONFIG"]
     monkeypatch.setenv("PRIMACY_DISCOVERY_POLL", "2s")
     monkeypatch.setenv("PRIMACY_CTL_TOKEN", "hunter2")
-    assert run(["config", "show", file, "--defaults", "--output", "json"]) == 0
+    assert run(["node", "config", "show", file, "--defaults", "--output", "json"]) == 0
     printed = capsys.readouterr().out
     shown = {setting["key"]: (setting["value"], setting["origin"]) for setting in json.loads(printed)["settings"]}
     assert shown["node"] == ("db-a", f"{file}:1")

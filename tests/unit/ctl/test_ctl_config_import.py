@@ -1,4 +1,4 @@
-"""`primacy config import`: what it writes is valid, means the same, and is harmless beside orchestrator."""
+"""`primacy node config import`: what it writes is valid, means the same, and is harmless beside orchestrator."""
 
 from __future__ import annotations
 
@@ -47,7 +47,19 @@ def report(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Any:
     """What the import prints; the file is `primacy.toml` in `tmp_path`."""
     (tmp_path / "old.json").write_text(json.dumps(ORCHESTRATOR))
     assert (
-        run(["config", "import", str(tmp_path / "old.json"), "--to", str(tmp_path / "primacy.toml"), "-o", "json"]) == 0
+        run(
+            [
+                "node",
+                "config",
+                "import",
+                str(tmp_path / "old.json"),
+                "--to",
+                str(tmp_path / "primacy.toml"),
+                "-o",
+                "json",
+            ]
+        )
+        == 0
     )
     return json.loads(capsys.readouterr().out)
 
@@ -100,7 +112,7 @@ def test_report_has_commands_and_each_skipped_key_but_no_secret(report: Any) -> 
 @pytest.mark.usefixtures("report")
 def test_existing_file_is_kept(tmp_path: Path) -> None:
     (tmp_path / "primacy.toml").write_text("# mine")
-    assert run(["config", "import", str(tmp_path / "old.json"), "--to", str(tmp_path / "primacy.toml")]) == 1
+    assert run(["node", "config", "import", str(tmp_path / "old.json"), "--to", str(tmp_path / "primacy.toml")]) == 1
     assert (tmp_path / "primacy.toml").read_text() == "# mine"
 
 

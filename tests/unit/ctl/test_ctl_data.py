@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from services.ctl.commands.up import up
+from services.ctl.app import app
 from services.ctl.failure import CtlError, Exit
 from services.ctl.up.layout import (
     SuiteOptions,
@@ -78,7 +78,7 @@ def test_directory_is_not_bound_to_a_port_that_was_in_use(tmp_path: Path) -> Non
         port = listener.getsockname()[1]
 
         with pytest.raises(CtlError, match="choose another --base-port"):
-            up(data=tmp_path, base_port=port)
+            app(["up", "--data", str(tmp_path), "--base-port", str(port)])
     check_shape(SuiteOptions(tmp_path, base_port=port + 100))
 
 

@@ -1,4 +1,4 @@
-"""The HAProxy configuration that `primacy routing haproxy` prints."""
+"""The HAProxy configuration that `primacy router haproxy` prints."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_gateways_with_tls_are_verified() -> None:
 
 
 async def test_named_gateways_need_no_node_and_are_followed_in_dns() -> None:
-    done = await primacy("routing", "haproxy", "shop", "--gateway", "a.db:14056", "--gateway", "b.db:14056")
+    done = await primacy("router", "haproxy", "shop", "--gateway", "a.db:14056", "--gateway", "b.db:14056")
     assert done.code == 0, done.err
     assert "server node2 b.db:14056 resolvers gateways\n" in done.out
     assert "\nresolvers gateways\n" in done.out

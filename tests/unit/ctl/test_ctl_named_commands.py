@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import json
 import re
 import shlex
 from collections.abc import Iterator
@@ -12,13 +13,21 @@ from typing import Any
 import pytest
 import typer
 
-from docs.reference.wrap import WRITTEN_PAGES
+from docs.reference.wrap import PAGES
 from services.ctl.app import app
 
 ROOT = Path(__file__).parents[3]
+_PRIMACY = typer.main.get_command(app)
 PLACEHOLDER = "X"
 FENCED = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
+SHELL_BLOCK = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINE = re.compile(r"^(?:\$ )?primacy ((?:[^\n#;|)\\>&]|\\\n)+)", re.MULTILINE)
+RUN = re.compile(
+    r"(?:^[ \t]*(?:- |retry |until )?|; (?:do )?|-- |exec cli |command: |run: |(?<=PRIMACY_NODES=)\S+ |')"
+    r"primacy ([a-z][^\n#;|)>&'\"\\]*)",
+    re.MULTILINE,
+)
+"""A command in a script, in a playbook, or behind another command."""
 INLINE = re.compile(r"`primacy\s([^`]+)`")
 
 
@@ -29,7 +38,7 @@ def problem_of(text: str, *, complete: bool) -> str:
     all required arguments and options, because an operator runs it as it is.
     """
     words = shlex.split(text.partition(">")[0].replace("\\\n", " "))
-    command: Any = typer.main.get_command(app)
+    command: Any = _PRIMACY
     while hasattr(command, "commands") and words and re.fullmatch(r"[a-z][a-z-]*", words[0]):
         name = words.pop(0)
         if name not in command.commands:
@@ -67,30 +76,46 @@ def test_commands_in_messages_remedies_and_help_can_be_run() -> None:
     for script in (ROOT / "services").rglob("*.js"):
         texts += re.findall(r"'[^'\n]*'", script.read_text(encoding="utf-8"))
     commands = {command for text in texts for command in INLINE.findall(text)}
-    assert "rejoin X" in commands
+    assert "server rejoin X" in commands
     assert {command: problem for command in commands if (problem := problem_of(command, complete=True))} == {}
 
 
 def test_commands_in_pages_exist_with_their_options() -> None:
     problems = {}
-    for page in (ROOT / "README.md", *WRITTEN_PAGES):
+    for page in (*PAGES, ROOT / "docs/reference/api.md", ROOT / "tests/testdata/snapshots/README.md"):
         text = page.read_text(encoding="utf-8")
         lines = [command for block in FENCED.findall(text) for command in LINE.findall(block)]
-        for command in (*lines, *INLINE.findall(text)):
+        others = [command for block in SHELL_BLOCK.findall(text) for command in RUN.findall(block)]
+        for command in (*lines, *others, *INLINE.findall(text)):
             if problem := problem_of(command, complete=command in lines):
                 problems[f"{page.name}: {command}"] = problem
     assert problems == {}
 
 
 @pytest.mark.parametrize(
-    "text", ["move-up X", "replication nonsense X", "rejoin X --now", "rejoin X X", "acknowledge X", "read-only X"]
+    "text",
+    [
+        "move-up X",
+        "rejoin X",
+        "server replication nonsense X",
+        "server rejoin X --now",
+        "server rejoin X X",
+        "acknowledge X",
+        "server read-only X",
+    ],
 )
 def test_wrong_commands_are_noticed(text: str) -> None:
     assert problem_of(text, complete=True)
 
 
-def test_commands_of_the_staging_setup_can_be_run() -> None:
-    script = (ROOT / "compose" / "setup.sh").read_text(encoding="utf-8")
-    commands = re.findall(r"^ *(?:retry |until )?primacy ([^\n|]+)", script, re.MULTILINE)
-    assert "status" in commands
+def test_commands_in_scripts_contracts_and_deployments_can_be_run() -> None:
+    suffixes = (".sh", ".yaml", ".yml", ".service", ".cfg", ".lua", ".proto", ".tpl", ".txt")
+    directories = ("compose", "deploy", "examples/ansible", "examples/haproxy", "protos/primacy", "services/ctl/views")
+    files = [file for directory in directories for file in (ROOT / directory).rglob("*") if file.suffix in suffixes]
+    commands = set()
+    for file in (*files, *ROOT.glob("compose*.yaml"), *ROOT.glob("examples/*.sh")):
+        text = re.sub(r"\{\{.*?\}\}", PLACEHOLDER, file.read_text(encoding="utf-8"))
+        commands |= {*RUN.findall(text), *(words for words in INLINE.findall(text) if "\n" not in words)}
+        commands |= {" ".join(json.loads(f"[{words}]")) for words in re.findall(r'"primacy", ("[^\]]+)\]', text)}
+    assert {"status", "node health 127.0.0.1:14054", "drain --host X --reason patching", "agent join"} <= commands
     assert {command: problem for command in commands if (problem := problem_of(command, complete=True))} == {}

@@ -3,36 +3,39 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import pytest
-import typer
 
 from services.ctl.__main__ import run
-from services.ctl.app import app
+from services.ctl.app import load_commands
+from services.ctl.text import COLUMNS, ROWS
 
 
 @pytest.mark.parametrize(
     "arguments",
     [
         pytest.param(("topology", "--nodes", "a:b"), id="nodes"),
-        pytest.param(("plan", "p:0"), id="port"),
-        pytest.param(("plan",), id="argument missing"),
-        pytest.param(("findings", "--timeout", "5"), id="duration without unit"),
-        pytest.param(("findings", "--timeout", "0s"), id="no time"),
-        pytest.param(("findings", "--output", "xml"), id="output"),
-        pytest.param(("recover", "p", "--request-id", "7"), id="request id"),
+        pytest.param(("failover", "p:0", "--if-failed", "--plan"), id="port"),
+        pytest.param(("failover",), id="argument missing"),
+        pytest.param(("status", "--timeout", "5"), id="duration without unit"),
+        pytest.param(("status", "--timeout", "0s"), id="no time"),
+        pytest.param(("status", "--output", "xml"), id="output"),
+        pytest.param(("failover", "p:1", "--if-failed", "--request-id", "7"), id="request id"),
         pytest.param(("switchover", "shop", "--catch-up", "7"), id="catch-up without unit"),
         pytest.param(("failover", "shop", "--to", "p:0"), id="target's port"),
+        pytest.param(("failover", "p:1", "--if-failed", "--to", "r:1"), id="successor of a recovery"),
+        pytest.param(("failover", "p:1", "--snapshot", "-"), id="file without a plan"),
+        pytest.param(("failover", "p:1", "--kind", "rejoin"), id="kind without a plan"),
+        pytest.param(("history", "--watch", "--calls"), id="watch of calls"),
         pytest.param(("cancel", "7"), id="recovery id"),
-        pytest.param(("relocate", "a"), id="no move"),
-        pytest.param(("relocate", "a", "--up", "--regroup"), id="two moves"),
-        pytest.param(("relocate", "a", "--up", "--replicas"), id="replicas without a target"),
-        pytest.param(("relocate", "a", "--below", "b", "--only", "x"), id="filter for one replica"),
-        pytest.param(("relocate", "a", "--regroup", "--channel", "x"), id="channel for several replicas"),
-        pytest.param(("semi-sync", "a"), id="no side"),
+        pytest.param(("server", "relocate", "a"), id="no move"),
+        pytest.param(("server", "relocate", "a", "--up", "--regroup"), id="two moves"),
+        pytest.param(("server", "relocate", "a", "--up", "--replicas"), id="replicas without a target"),
+        pytest.param(("server", "relocate", "a", "--below", "b", "--only", "x"), id="filter for one replica"),
+        pytest.param(("server", "relocate", "a", "--regroup", "--channel", "x"), id="channel for several replicas"),
+        pytest.param(("server", "semi-sync", "a"), id="no side"),
         pytest.param(("nonsense",), id="command"),
-        pytest.param(("health", "no-port"), id="endpoint"),
+        pytest.param(("node", "health", "no-port"), id="endpoint"),
         pytest.param(("up", "--nodes", "0"), id="no node"),
         pytest.param(("up", "--mysql-password-file", "/does/not/exist"), id="password file"),
     ],
@@ -44,39 +47,58 @@ def test_mistakes_of_usage_exit_with_2(arguments: tuple[str, ...], capsys: pytes
     assert shown.err
 
 
-def test_help_lists_every_command_and_the_exit_codes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_at_most_30_commands_on_one_screen(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
 
-    shown = capsys.readouterr().out
-    commands = "up status health discover topology findings explain analyze preflight plan recoveries primaries"
-    changes = "recover switchover failover cancel"
-    groups = "downtime rule tag pool name policy setting host"
-    assert all(f"\n  {command} " in shown for command in (*commands.split(), *changes.split(), *groups.split()))
-    assert "Exit codes: 0 done;" in shown
+    shown, names = capsys.readouterr().out, [path[0] for path, _ in load_commands() if len(path) == 1]
+    assert len(names) <= 30
+    assert all(f"  {name}  " in shown for name in names)
+    assert len(shown.splitlines()) <= ROWS
+    assert max(map(len, shown.splitlines())) <= COLUMNS
 
 
-def test_help_begins_with_the_daily_tasks(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["--help"]) == 0
-    assert re.findall(r"^(\w.*):\n  ([a-z-]+)", capsys.readouterr().out, re.MULTILINE)[1:3] == [
-        ("See the state of clusters", "status"),
-        ("Replace a primary", "switchover"),
-    ]
+def test_help_of_a_command_has_the_exit_codes(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["server", "replication", "start", "--help"]) == 0
+    assert "Exit codes: 0 done;" in capsys.readouterr().out
 
 
 def test_lists_of_commands_have_whole_sentences(capsys: pytest.CaptureFixture[str]) -> None:
-    root: Any = typer.main.get_command(app)
-    groups = [([], root), *(([name], group) for name, group in root.commands.items() if hasattr(group, "commands"))]
-    for path, group in groups:
-        assert run([*path, "--help"]) == 0
-        shown = "".join(capsys.readouterr().out.split())
-        for name, command in group.commands.items():
-            assert re.fullmatch(r"[A-Z].*[^.]\.", command.short_help), name
-            assert name + "".join(command.short_help.split()) in shown
+    for path, group in load_commands():
+        if hasattr(group, "commands"):
+            assert run([*path, "--help"]) == 0
+            shown = "".join(capsys.readouterr().out.split())
+            for name, command in group.commands.items():
+                assert re.fullmatch(r"[A-Z].*[^.]\.", command.short_help), name
+                assert name + "".join(command.short_help.split()) in shown
 
 
-def test_misspelt_command_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["swichover"]) == 2
-    assert "Did you mean 'switchover'" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("swichover", ["switchover"]),
+        ("rebuild db1:3306", ["server rebuild"]),
+        ("rebuidl", ["server rebuild"]),
+        ("downtime", ["server downtime", "cluster downtime"]),
+        ("cluster rebuild", ["server rebuild"]),
+        ("node stauts", ["node status"]),
+        ("server replication strat", ["server replication start"]),
+        ("server-key", ["server key"]),
+        ("gtid", ["cluster enable-gtid"]),
+        ("findings", ["status"]),
+        ("blockers", ["status"]),
+        ("audit", ["history"]),
+        ("recoveries", ["history"]),
+        ("recover", ["failover"]),
+        ("plan", ["failover"]),
+        ("members", ["topology"]),
+        ("consensus", ["node"]),
+        ("routing", ["router"]),
+        ("nonsense", []),
+    ],
+)
+def test_unknown_command_gets_a_suggestion(typed: str, meant: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(typed.split()) == 2
+    assert re.findall(r"`primacy ([^`]+)`", capsys.readouterr().err) == meant
 
 
 def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,12 +20,13 @@ from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from services.ctl.text import Line, plain
 from services.ctl.views.findings import (
     blockers_lines,
-    changes_lines,
+    change_line,
     conclusion_lines,
     explain_lines,
     findings_lines,
     is_alarm,
 )
+from services.ctl.views.history import history_lines
 from services.ctl.views.plan import loss_line, plan_lines, preflight_lines, would_break
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
 from services.ctl.views.registry import standing_lines, why_held_back
@@ -564,8 +565,8 @@ def test_changes_are_told_with_how_long_the_finding_before_held() -> None:
         change_time=ago(0),
         lasted=milliseconds(4200),
     )
-    assert text(changes_lines([change])).endswith("  p:3306  no-problem -> dead-primary  after 4.20 s")
-    assert text(changes_lines([])) == "\nno changes are recorded"
+    assert text([change_line(change)]).endswith("  p:3306  no-problem -> dead-primary  after 4.20 s")
+    assert text(history_lines({"finding_changes": []}, 10)) == "\nnothing is recorded that matches"
 
 
 def test_a_finding_has_its_code_and_its_marks() -> None:
@@ -687,7 +688,7 @@ def test_blocker_says_since_when_until_when_by_whom_and_what_lifts_it() -> None:
         orchestrator_code="DeadMaster",
         blocker=recovery_pb2.BLOCKER_DOWNTIME,
         reason="p:3306 is in downtime",
-        advice=manual("`primacy downtime end p:3306`"),
+        advice=manual("`primacy server downtime end p:3306`"),
         since_time=ago(2),
         until_time=ago(-60),
         by="ada",
@@ -696,10 +697,10 @@ def test_blocker_says_since_when_until_when_by_whom_and_what_lifts_it() -> None:
 dead-primary p:3306 blocked for 2.00 s: DOWNTIME
   p:3306 is in downtime
   until 2026-01-31 12:01:00.000Z, by ada
-  To do: `primacy downtime end p:3306`"""
+  To do: `primacy server downtime end p:3306`"""
     assert text(blockers_lines([entry], NOW)) == told
     assert text(findings_lines([DEAD], timedelta(0), NOW, [entry])).endswith(
-        "\n  Blocked for 2.00 s (DOWNTIME): p:3306 is in downtime\n  To do: `primacy downtime end p:3306`"
+        "\n  Blocked for 2.00 s (DOWNTIME): p:3306 is in downtime\n  To do: `primacy server downtime end p:3306`"
     )
     assert "unknown" in text(findings_lines([DEAD], timedelta(0), NOW, None))
 

@@ -111,19 +111,19 @@ def test_step_of_a_later_version_makes_its_option_work_by_hand() -> None:
 
 
 RETURNS = {
-    "same data": (UP, DETACHED, ["rejoin a"]),
-    "more data": (UP, replace(DETACHED, executed_gtid_set=AHEAD), ["rebuild a"]),
-    "purged": (replace(UP, purged_gtid_set=gtids(90)), replica("a", 80, channels=()), ["rebuild a"]),
-    "own data lost": (replace(UP, executed_gtid_set=AHEAD), DETACHED, ["rebuild a"]),
-    "too old": (UP, replace(DETACHED, version="8.0.40"), [Upgrade, "rejoin a"]),
-    "too old, with more": (UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "rebuild a"]),
+    "same data": (UP, DETACHED, ["server rejoin a"]),
+    "more data": (UP, replace(DETACHED, executed_gtid_set=AHEAD), ["server rebuild a"]),
+    "purged": (replace(UP, purged_gtid_set=gtids(90)), replica("a", 80, channels=()), ["server rebuild a"]),
+    "own data lost": (replace(UP, executed_gtid_set=AHEAD), DETACHED, ["server rebuild a"]),
+    "too old": (UP, replace(DETACHED, version="8.0.40"), [Upgrade, "server rejoin a"]),
+    "too old, with more": (UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "server rebuild a"]),
     "no GTIDs": (UP, replace(DETACHED, gtid_mode="OFF"), [ByHand]),
-    "primary is read-only": (replace(UP, read_only=True), DETACHED, [ByHand, "rejoin a"]),
+    "primary is read-only": (replace(UP, read_only=True), DETACHED, [ByHand, "server rejoin a"]),
     "clients write": (
-        UP, replace(DETACHED, executed_gtid_set=AHEAD, read_only_write_time=NOW), [StopClients, "rebuild a"],
+        UP, replace(DETACHED, executed_gtid_set=AHEAD, read_only_write_time=NOW), [StopClients, "server rebuild a"],
     ),
     "no hook": (
-        mariadb_primary(reading=READ), mariadb_replica("a", 101, channels=()), [ByHand, "rebuild a"],
+        mariadb_primary(reading=READ), mariadb_replica("a", 101, channels=()), [ByHand, "server rebuild a"],
     ),
 }  # fmt: skip
 
@@ -134,16 +134,16 @@ def test_return_begins_with_what_removes_its_obstacle(top: Instance, server: Ins
 
 
 def test_request_follows_the_change_of_a_mode_that_refuses_it() -> None:
-    assert steps(advice("can-rejoin", UP, DETACHED, role=Role.FENCED, mode=Mode.ADVISE)) == [ByHand, "rejoin a"]
+    assert steps(advice("can-rejoin", UP, DETACHED, role=Role.FENCED, mode=Mode.ADVISE)) == [ByHand, "server rejoin a"]
 
 
 def test_rebuild_of_the_only_replica_that_acknowledges_lowers_the_durability_and_restores_it() -> None:
     servers = replace(UP, semi_sync=SEMI_SYNC), replace(A, semi_sync=ACKER, executed_gtid_set=AHEAD)
 
     assert steps(advice("errant-transactions", *servers, durability=Durability.STRICT)) == [
-        "errant export a",
+        "server errant export a",
         "policy set ID --durability async --reason WHY",
-        "rebuild a",
+        "server rebuild a",
         "policy set ID --durability strict --reason WHY",
     ]
 
@@ -151,24 +151,26 @@ def test_rebuild_of_the_only_replica_that_acknowledges_lowers_the_durability_and
 def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> None:
     former = replace(DETACHED, executed_gtid_set=f"{gtids(100)},{uuid(77)}:1-9")
     given = advice("can-rejoin", UP, former, role=Role.DIVERGED, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
-    assert given.text.startswith("wait until p:3306 has imported as much; then `primacy rejoin a:3306`; if the import")
+    assert given.text.startswith(
+        "wait until p:3306 has imported as much; then `primacy server rejoin a:3306`; if the import"
+    )
 
 
 REFUSED: dict[str, Any] = {"io_state": ThreadState.OFF, "io_errno": 13114}
 CHANNELS = {
-    "stopped": ("replica-not-receiving", UP, replica("a", io_state=ThreadState.OFF), ["replication start a"]),
+    "stopped": ("replica-not-receiving", UP, replica("a", io_state=ThreadState.OFF), ["server replication start a"]),
     "refused, and can be served": (
         "replica-broken", replace(UP, purged_gtid_set=gtids(80)), replica("a", 80, **REFUSED),
-        [ByHand, "replication start a"],
+        [ByHand, "server replication start a"],
     ),
-    "purged": ("replica-broken", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["rebuild a"]),
+    "purged": ("replica-broken", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["server rebuild a"]),
     "purged while it was stopped": (
         "replica-not-receiving", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, io_state=ThreadState.OFF),
-        ["rebuild a"],
+        ["server rebuild a"],
     ),
     "relay log is ahead": (
         "replica-broken", UP, replica("a", 105, executed=90, sql_delay=timedelta(hours=1), **REFUSED),
-        [RunSql, "rejoin a"],
+        [RunSql, "server rejoin a"],
     ),
 }  # fmt: skip
 
@@ -182,36 +184,36 @@ def test_start_is_advised_only_if_the_source_can_serve(
 
 def test_replica_that_its_intermediate_source_would_refuse_is_sent_to_the_primary() -> None:
     source = replace(B, purged_gtid_set=gtids(81))
-    assert steps(advice("replica-broken", UP, replica("a", 80, source=B.key, **REFUSED), source)) == ["rejoin a"]
+    assert steps(advice("replica-broken", UP, replica("a", 80, source=B.key, **REFUSED), source)) == ["server rejoin a"]
 
 
 def test_replica_that_still_follows_a_replaced_primary_rejoins() -> None:
     gone, left = replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)
-    assert steps(advice("replica-not-receiving", UP, gone, left, role=Role.DEPOSED, about="b")) == ["rejoin b"]
+    assert steps(advice("replica-not-receiving", UP, gone, left, role=Role.DEPOSED, about="b")) == ["server rejoin b"]
 
 
 def test_failed_transaction_may_be_skipped() -> None:
     failed = replica("a", io_state=ThreadState.ON, sql_state=ThreadState.OFF, sql_errno=1062)
-    assert "; or `primacy replication skip a:3306` gives up" in advice("replica-broken", UP, failed).text
+    assert "; or `primacy server replication skip a:3306` gives up" in advice("replica-broken", UP, failed).text
 
 
 def test_refused_login_is_repaired_before_the_restart() -> None:
     given = advice("replica-not-receiving", UP, replica("a", io_errno=1045), manual=by_hand("store the password"))
-    assert given.text == "store the password; then `primacy replication restart a:3306`"
+    assert given.text == "store the password; then `primacy server replication restart a:3306`"
 
 
 def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> None:
     closed = replace(UP, read_only=True, super_read_only=True)
     set_back = replace(closed, executed_gtid_set=gtids(90), setback=Setback(NOW, f"{uuid(1)}:91-100"))
 
-    assert steps(advice("no-writable-primary", closed, A, about="p")) == ["read-only p off"]
+    assert steps(advice("no-writable-primary", closed, A, about="p")) == ["server read-only p off"]
     for code in ("no-writable-primary", "primary-set-back"):
         assert steps(advice(code, set_back, A, about="p")) == ["failover p"]
 
 
 def test_set_back_server_that_is_not_the_primary_is_saved_and_rebuilt() -> None:
     set_back = replace(DETACHED, setback=Setback(NOW, f"{uuid(1)}:5-9"))
-    assert steps(advice("primary-set-back", UP, set_back, role=Role.FENCED)) == [ByHand, "rebuild a"]
+    assert steps(advice("primary-set-back", UP, set_back, role=Role.FENCED)) == [ByHand, "server rebuild a"]
 
 
 def test_commits_that_wait_name_the_replica_that_is_down() -> None:
@@ -224,11 +226,11 @@ DOWN = replace(DETACHED, reading=SILENT, read_only=False)
 MARIADB = mariadb_primary(reading=READ), mariadb_replica("a", channels=(), reading=SILENT)
 PROMISES: dict[str, tuple[tuple[Instance, ...], dict[str, Any], list[object]]] = {
     "kept": ((UP, DOWN), {}, [StartServer]),
-    "too old": ((UP, replace(DOWN, version="8.0.40")), {}, [Upgrade, StartServer, "rejoin a"]),
-    "not by policy": ((UP, DOWN), {"rejoin_automatically": False}, [StartServer, "rejoin a"]),
-    "not in this mode": ((UP, DOWN), {"mode": Mode.ADVISE}, [StartServer, "rejoin a"]),
+    "too old": ((UP, replace(DOWN, version="8.0.40")), {}, [Upgrade, StartServer, "server rejoin a"]),
+    "not by policy": ((UP, DOWN), {"rejoin_automatically": False}, [StartServer, "server rejoin a"]),
+    "not in this mode": ((UP, DOWN), {"mode": Mode.ADVISE}, [StartServer, "server rejoin a"]),
     "MariaDB": (MARIADB, {}, [StartServer]),
-    "MariaDB without an account": (MARIADB, {"has_account": False}, [StartServer, ByHand, "rejoin a"]),
+    "MariaDB without an account": (MARIADB, {"has_account": False}, [StartServer, ByHand, "server rejoin a"]),
 }
 
 
@@ -242,4 +244,4 @@ def test_rejoin_is_promised_only_if_it_would_happen(
 def test_upstream_is_accepted_by_its_name() -> None:
     importer, found = replace(UP, upstreams=(IMPORT,)), (Upstream(IMPORT, UpstreamState.FOUND),)
     given = advice("upstream-not-accepted", importer, A, about="p", channel="import", upstreams=found)
-    assert steps(given) == ["upstream accept shop --channel import"]
+    assert steps(given) == ["cluster upstream accept shop --channel import"]

@@ -220,7 +220,7 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     assert (wait.row, decision.procedure) == (Row.RIVAL, None)
     assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
     assert wait.blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
-    assert "`primacy split a:3306 --name NEW`" in wait.blocked.advice.text
+    assert "`primacy cluster split a:3306 --name NEW`" in wait.blocked.advice.text
     assert decided(UP, BY_HAND, B).waits[0].blocked.advice.text.startswith("`primacy adopt p:3306 --accept-loss`")
 
 
@@ -252,7 +252,7 @@ def test_fork_outlasts_replication_and_reaches_the_replicas_below() -> None:
     record = with_forks(record_of(UP, B, diverged=A), A)
     decision = decided(UP, A, FOLLOWER, record=record, rebuild_automatically=True)
     assert (forks(decision), decision.procedure) == ({"b": (Role.DIVERGED, True)}, None)
-    assert decision.waits[-1].blocked.advice.text.startswith("back it up; then `primacy rebuild a:3306`")
+    assert decision.waits[-1].blocked.advice.text.startswith("back it up; then `primacy server rebuild a:3306`")
 
 
 def test_server_that_has_reused_gtids_does_not_rejoin() -> None:
@@ -272,7 +272,7 @@ def test_rival_stops_a_failover() -> None:
     decision = decided(DEAD, BRANCHED, ORPHAN, findings=(FINDING,))
     assert (decision.procedure, [wait.row for wait in decision.waits]) == (None, [Row.CONTESTED])
     assert decision.waits[0].blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss`")
-    assert decided(UP, BRANCHED, B).waits[0].blocked.advice.text.startswith("`primacy rebuild a:3306`")
+    assert decided(UP, BRANCHED, B).waits[0].blocked.advice.text.startswith("`primacy server rebuild a:3306`")
 
 
 def test_reading_of_the_primary_from_before_a_claim_makes_no_rival() -> None:
@@ -350,7 +350,7 @@ def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> N
 
 def test_rebuild_needs_the_policy() -> None:
     servers = UP, replace(DETACHED, executed_gtid_set=AHEAD)
-    assert "`primacy rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.advice.text
+    assert "`primacy server rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.advice.text
     allowed = decided(*servers, role=Role.DIVERGED, rebuild_automatically=True)
     assert started(allowed) == (Row.REBUILD, RecoveryKind.REBUILD, "a")
 

@@ -86,7 +86,7 @@ def test_read_only_member_without_a_source_is_adopted_only_while_no_server_takes
     detached = replace(PROMOTED, read_only=True)
     adopted = adoption(record(), [primary(), detached], detached)
     assert (adopted.primary, adopted.abandoned) == (detached, {P: ""})
-    assert "`primacy read-only a:3306 off`" in adopted.effects[-1]
+    assert "`primacy server read-only a:3306 off`" in adopted.effects[-1]
     with pytest.raises(DeclarationRefused, match="is not writable"):
         adoption(record(), [WRITER, detached], detached)
 
@@ -110,7 +110,7 @@ def test_adoption_of_the_primary_deposes_its_rivals(role: Role, rival: Instance,
 def test_adoption_of_the_primary_needs_a_rival_and_a_reading() -> None:
     assert adoption(record(), [WRITER, A, B], WRITER).update == RecordUpdate()
     contested = record(a=Role.RIVAL)
-    assert "`primacy read-only p:3306 off`" in adoption(contested, [READ_ONLY, PROMOTED], READ_ONLY).effects[-1]
+    assert "`primacy server read-only p:3306 off`" in adoption(contested, [READ_ONLY, PROMOTED], READ_ONLY).effects[-1]
     with pytest.raises(DeclarationRefused, match="does not respond"):
         adoption(contested, [primary(), PROMOTED], primary())
 

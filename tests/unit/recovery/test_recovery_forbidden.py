@@ -31,14 +31,14 @@ REGISTRY_BLOCKERS: Final = [
         begin_downtime(origin("q1"), f"instance:{P}", None, None, 60_000),
         end_downtime(origin("q2"), f"instance:{P}"),
         BlockerKind.DOWNTIME,
-        f"primacy downtime end {P}",
+        f"primacy server downtime end {P}",
         id="instance-in-downtime",
     ),
     pytest.param(
         begin_downtime(origin("q1"), f"cluster:{CLUSTER}", None, None, 60_000),
         end_downtime(origin("q2"), f"cluster:{CLUSTER}"),
         BlockerKind.DOWNTIME,
-        f"primacy downtime end {CLUSTER}",
+        f"primacy cluster downtime end {CLUSTER}",
         id="cluster-in-downtime",
     ),
 ]
@@ -93,7 +93,11 @@ async def test_recovery_that_was_requested_is_not_forbidden() -> None:
                 "until": "2026-11-21T12:00:00.000+00:00",
             },
             BlockerKind.DOWNTIME,
-            ("[::1]:3306 is in downtime until 2026-11-21T12:00", "ada (disk)", "primacy downtime end [::1]:3306"),
+            (
+                "[::1]:3306 is in downtime until 2026-11-21T12:00",
+                "ada (disk)",
+                "primacy server downtime end [::1]:3306",
+            ),
             id="downtime",
         ),
         pytest.param(

@@ -163,11 +163,15 @@ REGISTRY_BLOCKERS = [
         down(Scope(instance=P)),
         BlockerKind.DOWNTIME,
         IN_AN_HOUR,
-        f"primacy downtime end {P}",
+        f"primacy server downtime end {P}",
         id="downtime of it",
     ),
     pytest.param(
-        down(Scope(CLUSTER)), BlockerKind.DOWNTIME, IN_AN_HOUR, f"downtime end {CLUSTER}", id="downtime of the cluster"
+        down(Scope(CLUSTER)),
+        BlockerKind.DOWNTIME,
+        IN_AN_HOUR,
+        f"cluster downtime end {CLUSTER}",
+        id="downtime of the cluster",
     ),
 ]
 

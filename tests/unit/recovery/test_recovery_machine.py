@@ -394,7 +394,7 @@ def test_server_that_may_have_taken_writes_is_not_rolled_back() -> None:
     _, finished = ended_in_its_promotion(DEFAULT_POLICY, alone=True)
     assert finished.state is RecoveryState.FAILED
     assert (
-        "check which server is writable; if none is, `primacy recover p:3306` chooses a candidate again"
+        "check which server is writable; if none is, `primacy failover p:3306 --if-failed` chooses a candidate again"
         in finished.error
     )
     assert finished.last_step(StepKind.RESTORE, key("a")) is None

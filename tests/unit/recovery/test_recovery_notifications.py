@@ -81,8 +81,8 @@ def test_message_about_a_failover_says_what_happened_and_what_to_do() -> None:
         "At risk: anti-flapping blocks the next automatic failover until 2026-12-24 04:00:01 UTC.",
         "Optional: check the cluster, then allow the next failover with"
         " `primacy acknowledge 0b8e4d3a-0000-4000-8000-00000000000a --reason WHY`.",
-        "To do: start db1:3306; if it does not rejoin automatically: `primacy rejoin db1:3306`.",
-        "Details: `primacy recoveries show 0b8e4d3a-0000-4000-8000-00000000000a`.",
+        "To do: start db1:3306; if it does not rejoin automatically: `primacy server rejoin db1:3306`.",
+        "Details: `primacy history 0b8e4d3a-0000-4000-8000-00000000000a`.",
     )
 
 

@@ -1,4 +1,4 @@
-"""`primacy plan --snapshot`: the service's plan of a topology in a file; what is malformed has its field and line."""
+"""`primacy failover --plan --snapshot`: the service's plan of a file; what is malformed has its field and line."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_file_that_is_not_there_and_instance_that_is_not_in_it(
 
 
 COMMANDS = [
-    pytest.param(["--failed", "p:3306", "--output", "json"], 0, "", id="json"),
+    pytest.param(["p:3306", "--output", "json"], 0, "", id="json"),
     pytest.param(["p:3306"], 0, "promote a:3306", id="text"),
     pytest.param(["p:3306", "--kind", "nonsense"], 2, "", id="unknown kind"),
     pytest.param(["z:1"], 3, "", id="unknown instance"),
@@ -133,12 +133,12 @@ COMMANDS = [
 
 @pytest.mark.parametrize(("arguments", "code", "said"), COMMANDS)
 async def test_command_line(tmp_path: Path, arguments: list[str], code: int, said: str) -> None:
-    done = await primacy("plan", "--snapshot", str(written(tmp_path)), *arguments)
+    done = await primacy("failover", "--plan", "--snapshot", str(written(tmp_path)), *arguments)
     assert done.code == code, done.err
     assert bool(done.out) is (code == 0)
     assert said in done.out
     if "json" in arguments:
-        assert json.loads(done.out)["successor"] == "a:3306"
+        assert json.loads(done.out)["plan"]["successor"] == "a:3306"
 
 
 def told_of(tmp_path: Path, capsys: pytest.CaptureFixture[str], content: dict[str, Any], failed: str = "p") -> Any:

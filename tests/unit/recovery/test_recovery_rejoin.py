@@ -92,7 +92,7 @@ def test_errant_transactions_need_a_rebuild(known: ExtraTransactions | None) -> 
     refusal = plan(former(103), present(), sibling(), known=known)
     assert (refusal.steps, refusal.refusal) == ((), PlanRefusal.QUARANTINED)
     assert ONLY_HERE in refusal.refusal_reason
-    assert "`primacy rebuild p:3306`" in refusal.refusal_reason
+    assert "`primacy server rebuild p:3306`" in refusal.refusal_reason
     assert ("never acknowledged" in refusal.refusal_reason) is (known is NEVER)
 
 

@@ -109,7 +109,7 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
 def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str) -> Seen:
     text, former, answers = str(lost), server.key, server.reading.last_check_valid
     if export:
-        advice = by_hand(f"write the missing data again from the export that `primacy recoveries {export}` names")
+        advice = by_hand(f"write the missing data again from the export that `primacy history {export}` names")
     else:
         advice = NO_ADVICE if answers else Advice.of(StartServer(former, with_data=True))
     verb = "has" if answers and not export else "had"

@@ -131,12 +131,12 @@ class Subject:
     @property
     def never_promote(self) -> str:
         """The command that excludes the server from promotions."""
-        return f"`primacy rule set {self.instance.key} must-not`"
+        return f"`primacy server rule set {self.instance.key} must-not`"
 
     @property
     def enable_gtids(self) -> str:
         """The command that switches the cluster of the server to GTIDs."""
-        return f"`primacy gtid enable {self.cluster.primary or self.instance.key}`"
+        return f"`primacy cluster enable-gtid {self.cluster.primary or self.instance.key}`"
 
     @classmethod
     def of(cls, server: PreflightReading, cluster: ClusterReading) -> Self:

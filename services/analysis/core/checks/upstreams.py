@@ -30,7 +30,7 @@ def _without_server(view: ClusterView) -> Iterator[Seen]:
 
 def _why_no_record(view: ClusterView) -> str:
     """Return what a cluster needs to store an upstream; a forgotten primary returns without a record."""
-    return "" if view.cluster.epoch else "give it a replica, and wait until `primacy primaries` lists it"
+    return "" if view.cluster.epoch else "give it a replica, and wait until `primacy cluster primaries` lists it"
 
 
 def not_accepted(view: ClusterView) -> Iterator[Seen]:

@@ -23,7 +23,7 @@ from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.core.state.rows import CLUSTERS, REQUESTS, RESTORES
 
 _RECOVERIES_OFF: Final = PutItem(
-    Origin(owner="primacy consensus recover", reason="the group was restored; check topologies and policies first"),
+    Origin(owner="primacy node force-new-group", reason="the group was restored; check topologies and policies first"),
     kind="setting",
     key="recoveries",
     data=registry_pb2.Setting(name="recoveries", value="off").SerializeToString(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Any, Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import primary_pb2, registry_pb2
@@ -29,7 +29,7 @@ _LONGEST_S: Final = 60.0
 _POLL_S: Final = 0.5
 
 
-async def plan_durability(session: CommandSession, policy: registry_pb2.Policy) -> recovery_pb2.Plan:
+async def plan_durability(session: CommandSession[Any], policy: registry_pb2.Policy) -> recovery_pb2.Plan:
     """Return the steps that the durability of a cluster's policy needs now."""
     lookup = primary_pb2.GetPrimaryRequest(cluster=policy.cluster_id, allow_stale=True)
     primary = (await session.suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, lookup))).primary
@@ -57,7 +57,7 @@ def _statement_lines(step: recovery_pb2.Step) -> list[Line]:
     return [head, *statements] if statements else []
 
 
-async def await_durability(session: CommandSession, policy: registry_pb2.Policy) -> None:
+async def await_durability(session: CommandSession[Any], policy: registry_pb2.Policy) -> None:
     """Return when the servers have their settings, and a strict durability is confirmed; or raise `CtlError`."""
     deadline_s = monotonic_s() + _LONGEST_S
     latest = await _latest_recovery(session, policy)
@@ -67,14 +67,14 @@ async def await_durability(session: CommandSession, policy: registry_pb2.Policy)
             raise CtlError(f"the policy is stored, but not in force: {refusal}; then repeat this command", Exit.REFUSED)
         if monotonic_s() > deadline_s:
             raise CtlError(
-                f"the policy is stored, but not in force yet: {problem}; `primacy recoveries` shows the attempts",
+                f"the policy is stored, but not in force yet: {problem}; `primacy history --all` shows the attempts",
                 Exit.REFUSED,
             )
         await asyncio.sleep(_POLL_S)
         latest = await _latest_recovery(session, policy)
 
 
-async def _latest_recovery(session: CommandSession, policy: registry_pb2.Policy) -> recovery_pb2.Recovery:
+async def _latest_recovery(session: CommandSession[Any], policy: registry_pb2.Policy) -> recovery_pb2.Recovery:
     """Return the newest recovery of the cluster of a policy; an empty one if there is none."""
     listing = recovery_pb2.ListRecoveriesRequest(
         cluster=policy.cluster_id, page_size=1, view=recovery_pb2.RECOVERY_VIEW_FULL
@@ -90,7 +90,7 @@ def _why_no_plugins(recovery: recovery_pb2.Recovery) -> str:
     return next((f"{endpoint_text(step.instance)} refused {step.error}" for step in refused), "")
 
 
-async def _why_pending(session: CommandSession, policy: registry_pb2.Policy, latest: recovery_pb2.Recovery) -> str:
+async def _why_pending(session: CommandSession[Any], policy: registry_pb2.Policy, latest: recovery_pb2.Recovery) -> str:
     if latest.state == recovery_pb2.Recovery.STATE_RUNNING:
         return f"recovery {latest.recovery_id} is running"
     plan, durability = await plan_durability(session, policy), values_of(policy)["durability"]

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import enum
-from typing import Annotated
+from typing import Annotated, TypedDict
 
 import typer
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.ctl.arguments import parse_endpoint
+from services.ctl.arguments import OnlyClusterArgument, parse_endpoint
 from services.ctl.commands.registry.requests import (
     Author,
     ClusterArgument,
@@ -18,16 +18,17 @@ from services.ctl.commands.registry.requests import (
     InstanceArgument,
     ItemNameArgument,
     OnlyInstanceArgument,
-    OnlyTargetArgument,
-    TargetArgument,
     WhyOption,
     item_command,
     show_list,
     write,
 )
 from services.ctl.session import CommandSession, command
+from services.ctl.text import wrapped
+from services.ctl.views.registry import written_line
 
-downtime = typer.Typer(help="Suspend the automatic recovery of a server or a cluster.", no_args_is_help=True)
+server_downtime = typer.Typer(help="Suspend the automatic recovery of a server.", no_args_is_help=True)
+cluster_downtime = typer.Typer(help="Suspend the automatic recovery of a whole cluster.", no_args_is_help=True)
 rule = typer.Typer(help="Prefer a replica as the new primary, or exclude it.", no_args_is_help=True)
 site = typer.Typer(help="Record in which data centre or availability zone a server is.", no_args_is_help=True)
 tag = typer.Typer(help="Tag servers. Tags do not affect recoveries.", no_args_is_help=True)
@@ -42,26 +43,41 @@ setting = typer.Typer(
 )
 
 
-@item_command(downtime, "begin", pb.BeginDowntimeRequest)
-def begin_downtime(
-    subject: TargetArgument,
-    reason: WhyOption,
-    duration: Annotated[
-        str, typer.Option("--for", metavar="DURATION", help="Duration, at most a year and a day.")
-    ] = "10m",
-    force: ForceOption = False,
+LengthOption = Annotated[str, typer.Option("--for", metavar="DURATION", help="Duration, at most a year and a day.")]
+
+
+@item_command(server_downtime, "begin", pb.BeginDowntimeRequest)
+def begin_server_downtime(
+    instance: InstanceArgument, reason: WhyOption, duration: LengthOption = "10m", force: ForceOption = False
 ) -> None:
-    """Start a downtime of a target; it replaces an existing one."""
+    """Start a downtime of a server; it replaces an existing one."""
 
 
-@item_command(downtime, "end", pb.EndDowntimeRequest)
-def end_downtime(subject: TargetArgument) -> None:
-    """End a downtime early. Exit code 3 if there is none."""
+@item_command(server_downtime, "end", pb.EndDowntimeRequest)
+def end_server_downtime(instance: InstanceArgument) -> None:
+    """End the downtime of a server early. Exit code 3 if there is none."""
 
 
-@item_command(downtime, "list", pb.ListDowntimesRequest)
-def list_downtimes(subject: OnlyTargetArgument = "", fresh: FreshOption = False) -> None:
-    """List downtimes, including future ones."""
+@item_command(server_downtime, "list", pb.ListDowntimesRequest)
+def list_server_downtimes(instance: OnlyInstanceArgument = "", fresh: FreshOption = False) -> None:
+    """List the downtime of a server, or all downtimes, including future ones."""
+
+
+@item_command(cluster_downtime, "begin", pb.BeginDowntimeRequest)
+def begin_cluster_downtime(
+    subject: ClusterArgument, reason: WhyOption, duration: LengthOption = "10m", force: ForceOption = False
+) -> None:
+    """Start a downtime of a cluster; it replaces an existing one."""
+
+
+@item_command(cluster_downtime, "end", pb.EndDowntimeRequest)
+def end_cluster_downtime(subject: ClusterArgument) -> None:
+    """End the downtime of a cluster early. Exit code 3 if there is none."""
+
+
+@item_command(cluster_downtime, "list", pb.ListDowntimesRequest)
+def list_cluster_downtimes(subject: OnlyClusterArgument = "", fresh: FreshOption = False) -> None:
+    """List the downtime of a cluster, or all downtimes, including future ones."""
 
 
 class RuleChoice(enum.StrEnum):
@@ -103,8 +119,8 @@ def set_site(
     """Set the site of an instance. It overrides discovery.labels_query and discovery.host_pattern."""
 
 
-@item_command(site, "unset", pb.DeleteSiteRequest)
-def unset_site(instance: InstanceArgument) -> None:
+@item_command(site, "delete", pb.DeleteSiteRequest)
+def delete_site(instance: InstanceArgument) -> None:
     """Delete the site that was set for an instance. Exit code 3 if there is none."""
 
 
@@ -116,7 +132,7 @@ def list_sites(instance: OnlyInstanceArgument = "", fresh: FreshOption = False) 
 @command(tag, "set")
 async def set_tag(
     by: Author,
-    session: CommandSession,
+    session: CommandSession[pb.Tag],
     instance: InstanceArgument,
     tag: Annotated[str, typer.Argument(metavar="NAME[=VALUE]")],
     force: ForceOption = False,
@@ -125,7 +141,8 @@ async def set_tag(
     name, _, value = tag.partition("=")
     request = pb.SetTagRequest(instance=parse_endpoint(instance), name=name, value=value, force=force, **by.fields)
     request.update_mask.paths.append("value")
-    await write(session, lambda stub: stub.SetTag, request)
+    item = await write(session.suite, lambda stub: stub.SetTag, request)
+    session.show(lambda: wrapped([written_line(item)]), item)
 
 
 @item_command(tag, "delete", pb.DeleteTagRequest)
@@ -133,9 +150,13 @@ def delete_tag(instance: InstanceArgument, name: ItemNameArgument) -> None:
     """Remove a tag from an instance. Exit code 3 if it has no such tag."""
 
 
+class Tags(TypedDict):
+    tags: list[pb.Tag]
+
+
 @command(tag, "list")
 async def list_tags(
-    session: CommandSession,
+    session: CommandSession[Tags],
     instance: OnlyInstanceArgument = "",
     tag: Annotated[str, typer.Option("--tag", metavar="NAME[=VALUE]", help="Only this tag.")] = "",
     fresh: FreshOption = False,

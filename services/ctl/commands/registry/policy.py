@@ -6,7 +6,7 @@ import enum
 import inspect
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Annotated, Any, Final, get_args, get_type_hints
+from typing import Annotated, Any, Final, TypedDict, get_args, get_type_hints
 
 import typer
 from primacy.consensus.v1 import registry_pb2 as pb
@@ -29,7 +29,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues
 from services.ctl.text import line, wrapped
-from services.ctl.views.registry import planned_policy_line, standing_lines
+from services.ctl.views.registry import planned_policy_line, standing_lines, written_line
 from services.shared.registry.policy import (
     FIELDS,
     Durability,
@@ -83,11 +83,18 @@ def _with_policy_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return function
 
 
+class PolicyOrPlan(TypedDict, total=False):
+    """The policy as it is stored, or with --plan as it would be; `plan` instead with --plan and --durability."""
+
+    policy: pb.Policy
+    plan: recovery_pb2.Plan
+
+
 @command(app, "set")
 @_with_policy_options
 async def set_policy(
     by: Author,
-    session: CommandSession,
+    session: CommandSession[PolicyOrPlan],
     scope: ScopeArgument,
     reason: WhyOption,
     replace: Annotated[bool, typer.Option("--replace", help="Remove all other fields from the scope.")] = False,
@@ -118,12 +125,17 @@ async def set_policy(
         await _set_durability(session, request, scope, values["durability"], only_plan=plan, full=full)
     elif plan:
         policy = await _validate(session, request)
-        session.show(lambda: wrapped([planned_policy_line(policy, scope)]), policy)
+        session.show(lambda: wrapped([planned_policy_line(policy, scope)]), {"policy": policy})
     else:
-        await write(session, lambda stub: stub.SetPolicy, request, named=scope)
+        await _store(session, request, scope)
 
 
-async def _validate(session: CommandSession, request: pb.SetPolicyRequest) -> pb.Policy:
+async def _store(session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest, scope: str) -> None:
+    policy = await write(session.suite, lambda stub: stub.SetPolicy, request)
+    session.show(lambda: wrapped([written_line(policy, scope)]), {"policy": policy})
+
+
+async def _validate(session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest) -> pb.Policy:
     """Return the policy that a request would store; raise `CtlError` if it would be refused."""
     dry_run = pb.SetPolicyRequest(validate_only=True)
     dry_run.MergeFrom(request)
@@ -131,7 +143,7 @@ async def _validate(session: CommandSession, request: pb.SetPolicyRequest) -> pb
 
 
 async def _set_durability(
-    session: CommandSession,
+    session: CommandSession[PolicyOrPlan],
     request: pb.SetPolicyRequest,
     scope: str,
     durability: Durability,
@@ -142,7 +154,7 @@ async def _set_durability(
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
     if request.policy.instance:
         problem = "durability is set for a cluster or the fleet, not for one server"
-        raise CtlError(f"{problem}; name the cluster as `primacy primaries` lists it", Exit.USAGE)
+        raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
     await _validate(session, request)
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
     plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
@@ -156,10 +168,10 @@ async def _set_durability(
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:
         needs_operator = not only_plan and any(step.remaining_statements for step in plan.steps)  # Never cut short.
-        session.show(lambda: durability_lines(durability, plan, full=full or needs_operator), plan)
+        session.show(lambda: durability_lines(durability, plan, full=full or needs_operator), {"plan": plan})
     if only_plan:
         return
-    await write(session, lambda stub: stub.SetPolicy, request, named=scope)
+    await _store(session, request, scope)
     if is_held:
         raise CtlError(f"the policy is stored, but not applied while {plan.refusal_reason}", Exit.REFUSED)
     if is_checked and not plan.refusal:
@@ -181,7 +193,7 @@ def show(fresh: FreshOption = False) -> None:
 
 @command(app, "show")
 async def show_effective(
-    session: CommandSession,
+    session: CommandSession[policy_pb2.GetPolicyResponse],
     scope: Annotated[
         str,
         typer.Argument(metavar="SCOPE", help="A cluster (its name or id), or HOST:PORT; default: fleet."),

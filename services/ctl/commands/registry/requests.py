@@ -21,8 +21,6 @@ from services.ctl.session import CommandSession, OptionGroup, command, requester
 from services.ctl.text import wrapped
 from services.ctl.views.registry import item_lines, written_line
 
-TargetArgument = Annotated[str, typer.Argument(metavar="TARGET", help="HOST:PORT, or a cluster: its id or alias.")]
-OnlyTargetArgument = Annotated[str, typer.Argument(metavar="TARGET", help="HOST:PORT, or a cluster; default: all.")]
 InstanceArgument = Annotated[str, typer.Argument(metavar="HOST:PORT")]
 OnlyInstanceArgument = Annotated[str, typer.Argument(metavar="HOST:PORT", help="Default: all.")]
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member.")]
@@ -57,55 +55,59 @@ def item_command(
 ) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Turn a function without a body into a command: its parameters are fields of the request.
 
-    The parameter `subject` is its target, scope or cluster as the user named it. The request names the method. A
+    The parameter `subject` is its scope or cluster as the user named it. The request names the method. A
     command `set` keeps a field if its parameter is None.
     """
-    method: Callable[[Any], Any] = attrgetter(request.DESCRIPTOR.name.removesuffix("Request"))
+    method_name = request.DESCRIPTOR.name.removesuffix("Request")
+    method: Callable[[Any], Any] = attrgetter(method_name)
+    field = request.DESCRIPTOR.file.message_types_by_name[f"{method_name}Response"].fields[0]
+    assert field.message_type is not None
+    item_type = getattr(pb, field.message_type.name)
 
-    async def change(by: Author, session: CommandSession, subject: str = "", **given: Any) -> None:
+    async def change(by: Author, session: CommandSession[Any], subject: str = "", **given: Any) -> None:
         asked: Any = request(**{**fields_of(request, given), **by.fields})
         if name == "set":
             named = {field for field, value in given.items() if value is not None} - {"force", *by.fields}
             asked.update_mask.paths.extend(sorted(named))
-        await write(session, method, asked, subject=subject, removes=name in ("delete", "unset", "end"))
+        removes = name in ("delete", "end")
+        item = await write(session.suite, method, asked, subject=subject, removes=removes)
+        session.show(lambda: wrapped([written_line(item, subject, removed=removes)]), item)
 
-    async def show(session: CommandSession, *, fresh: bool, subject: str = "", **given: Any) -> None:
+    async def show(session: CommandSession[Any], *, fresh: bool, subject: str = "", **given: Any) -> None:
         await show_list(session, method, request(**fields_of(request, given)), fresh=fresh, subject=subject)
 
-    return lambda declared: command(app, name)(with_parameters_of(declared, show if name == "list" else change))
+    function, shape = (show, {field.name: list[item_type]}) if name == "list" else (change, item_type)  # type: ignore[valid-type]
+    return lambda declared: command(app, name, shape=shape)(with_parameters_of(declared, function))
 
 
 async def write(
-    session: CommandSession,
+    suite: Suite,
     method: Method[registry_pb2_grpc.RegistryServiceAsyncStub, RequestT, ResponseT],
     request: RequestT,
     *,
     subject: str = "",
-    named: str = "",
     removes: bool = False,
-) -> None:
-    """Change an item, and confirm that with a sentence.
+) -> Any:
+    """Change an item, and return it.
 
     Args:
         request: The request, without its subject.
-        subject: Target, scope or cluster of the request as the user named it; empty = it has none.
-        named: How the user named a subject that the request already contains.
+        subject: Scope or cluster of the request as the user named it; empty = it has none.
         removes: The item no longer exists afterwards.
     """
     try:
         if subject:
-            await set_subject(session.suite, request, subject)
-        response = await session.suite.leader(REGISTRY.call(method, request))
+            await set_subject(suite, request, subject)
+        response = await suite.leader(REGISTRY.call(method, request))
     except CtlError as error:
         if removes or error.exit_code is not Exit.NOT_FOUND or "instance" not in str(error):
             raise
         raise CtlError(f"{error}; use --force to accept it anyway", error.exit_code) from None
-    item = getattr(response, response.DESCRIPTOR.fields[0].name)
-    session.show(lambda: wrapped([written_line(item, subject or named, removed=removes)]), item)
+    return getattr(response, response.DESCRIPTOR.fields[0].name)
 
 
 async def show_list(
-    session: CommandSession,
+    session: CommandSession[Any],
     method: Method[registry_pb2_grpc.RegistryServiceAsyncStub, Any, Any],
     request: Any,
     *,
@@ -129,20 +131,15 @@ async def show_list(
 
 
 async def set_subject(suite: Suite, request: Any, subject: str) -> None:
-    """Complete a request with the instance (`host:port`) or cluster that the user named, or raise `CtlError`."""
-    known = request.DESCRIPTOR.fields_by_name
-    if "cluster" in known and "instance" not in known:
+    """Complete a request with the scope of its policy, or else with its cluster; or raise `CtlError`."""
+    if "policy" not in request.DESCRIPTOR.fields_by_name:
         request.cluster = await _resolve_cluster(suite, subject)
-        return
-    scope = request.policy if "policy" in known else request
-    if names_instance(subject):
-        scope.instance = parse_endpoint(subject)
-    elif "policy" in known and subject == "fleet":
-        scope.fleet = True
-    elif "policy" in known:
-        scope.cluster_id = await _resolve_cluster(suite, subject)
+    elif names_instance(subject):
+        request.policy.instance = parse_endpoint(subject)
+    elif subject == "fleet":
+        request.policy.fleet = True
     else:
-        scope.cluster = await _resolve_cluster(suite, subject)
+        request.policy.cluster_id = await _resolve_cluster(suite, subject)
 
 
 async def _resolve_cluster(suite: Suite, text: str) -> str:

@@ -87,7 +87,7 @@ const signIn = () =>
     h('input', { id: 'token', name: 'token', type: 'password', autocomplete: 'off', required: true }),
     connection.refusal && h('p', { class: 'error', role: 'alert' }, connection.refusal),
     h('button', { class: 'primary' }, 'Sign in'),
-    h('p', { class: 'quiet' }, prose('`primacy token create` makes a token. With a client certificate in your browser, you need none.')),
+    h('p', { class: 'quiet' }, prose('`primacy access token create` makes a token. With a client certificate in your browser, you need none.')),
   );
 
 /** Reloading also drops all that the page has read. */

@@ -66,8 +66,8 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
     if len(writers) > 1:
         other = next(server for server in writers if server.server_uuid != record.server_uuid)
         raise DeclarationRefused(
-            f"{_names(writers)} take writes; leave one of them writable, with `primacy read-only SERVER on`, or run"
-            f" `primacy adopt {other.key}` or `primacy split {other.key} --name NEW`"
+            f"{_names(writers)} take writes; leave one of them writable, with `primacy server read-only SERVER on`,"
+            f" or run `primacy adopt {other.key}` or `primacy cluster split {other.key} --name NEW`"
         )
     writer = writers[0] if writers else None
     if writer is None or writer.server_uuid == record.server_uuid:
@@ -131,7 +131,9 @@ def _confirmation(record: ClusterRecord, servers: Sequence[Instance], primary: I
     effects = [*(f"{member.endpoint} is made read-only" for member in contenders), f"{primary.key} stays the primary"]
     effects += _closure_effects(record, primary.key)
     if not primary.writable and record.closure is None:
-        effects.append(f"unless it has restarted, it stays read-only until `primacy read-only {primary.key} off`")
+        effects.append(
+            f"unless it has restarted, it stays read-only until `primacy server read-only {primary.key} off`"
+        )
     return Declaration(tuple(effects), RecordUpdate(notes=notes), abandoned=abandoned)
 
 
@@ -145,7 +147,7 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
     if (source := _source_among(successor, others)) is not None and not successor.co_primary:
         raise DeclarationRefused(
             f"{successor.key} is writable, but still replicates from {source}:"
-            f" run `primacy replication reset {successor.key}`, or `primacy read-only {successor.key} on`"
+            f" run `primacy server replication reset {successor.key}`, or `primacy server read-only {successor.key} on`"
         )
 
     readings = {server.server_uuid: server for server in others if server.reading.last_check_valid}
@@ -161,14 +163,14 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
                 abandoned[member.endpoint] = ""
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
     if not successor.writable and record.closure is None:
-        effects.append(f"it stays read-only until `primacy read-only {successor.key} off`")
+        effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
     return Declaration((*effects, *_closure_effects(record, successor.key)), primary=successor, abandoned=abandoned)
 
 
 def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, ...]:
     if record.closure is None:
         return ()
-    return (f"{record.closure}, so {primary} is kept read-only until `primacy read-only {primary} off`",)
+    return (f"{record.closure}, so {primary} is kept read-only until `primacy server read-only {primary} off`",)
 
 
 def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:
@@ -180,7 +182,8 @@ def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, 
         raise DeclarationRefused(f"{server.key} belongs to a Galera cluster or a replication group")
     if server.sources:
         raise DeclarationRefused(
-            f"{server.key} has the source {server.sources[0]}; remove it with `primacy replication reset {server.key}`"
+            f"{server.key} has the source {server.sources[0]};"
+            f" remove it with `primacy server replication reset {server.key}`"
         )
     branch = branch_of(server, servers)
     if any(member.server_uuid == record.server_uuid for member in branch):
@@ -209,7 +212,7 @@ def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Ins
         return Declaration((f"{record.endpoint} has no co-primary",), RecordUpdate(partner=""))
     if record.subclusters:
         raise DeclarationRefused(
-            f"a cluster with a standby has no co-primary: see `primacy standby show {partner.key}`"
+            f"a cluster with a standby has no co-primary: see `primacy cluster standby show {partner.key}`"
         )
     member = record.member(partner.server_uuid)
     primaries = {server.key for server in servers if server.server_uuid == record.server_uuid}
@@ -313,12 +316,12 @@ def forgetting(record: ClusterRecord, servers: Sequence[Instance], endpoint: Ins
     if any(member.role is Role.PRIMARY for member in named):
         if len(record.members) > len(named) or any(other.key != endpoint for other in servers):
             raise DeclarationRefused(
-                f"{endpoint} is the primary: replace it first, or run `primacy forget --cluster {record.alias}`"
+                f"{endpoint} is the primary: replace it first, or run `primacy cluster forget {record.alias}`"
             )
     elif server is not None and server.reading.last_check_valid and (source := _source_among(server, servers)):
         raise DeclarationRefused(
             f"{endpoint} still replicates from {source}, so it may acknowledge commits, and would be discovered again:"
-            f" stop the server first, or run `primacy replication reset {endpoint}`"
+            f" stop the server first, or run `primacy server replication reset {endpoint}`"
         )
     forgotten = tuple(member.server_uuid for member in named)
     work = record.planned_work.without_drained(endpoint)
@@ -336,7 +339,7 @@ def _require_own_data(record: ClusterRecord, server: Instance) -> None:
         raise DeclarationRefused(f"{server.key} does not respond: {server.reading.error}")
     member = record.member(server.server_uuid)
     if member is not None and member.role is Role.COPYING:
-        raise DeclarationRefused(f"a copy to {server.key} was not completed; run `primacy rebuild {server.key}`")
+        raise DeclarationRefused(f"a copy to {server.key} was not completed; run `primacy server rebuild {server.key}`")
 
 
 def _source_among(server: Instance, others: Collection[Instance]) -> InstanceKey | None:

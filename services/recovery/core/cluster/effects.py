@@ -132,7 +132,7 @@ def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
 
 
 def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice compares the primary with its rivals, and offers `adopt`, `split` or `rebuild`."""
+    """Wait. The advice compares the primary with its rivals, and offers an adoption, a split or a rebuild."""
     # Every promotion claims its server for a moment, and a rebuild removes the channel of its server.
     changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
     contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
@@ -147,16 +147,16 @@ def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator
 
 
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice is to start the silent replicas, or to `forget` them."""
+    """Wait. The advice is to start the silent replicas, or to forget them."""
     remedy = remedies.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 
 
 def advise_backup(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. No export finds the rows that differ, so the advice is a backup, and then `rebuild`."""
+    """Wait. No export finds the rows that differ, so the advice is a backup, and then a rebuild."""
     yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_fork(known, member))
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice is `rebuild`."""
+    """Wait. The advice is a rebuild."""
     yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_rebuild(known, member))

@@ -211,10 +211,11 @@ def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | N
         case "DOWNTIMED":
             scope = facts.get("scope", "")
             target = scope.partition(":")[2] or scope
+            noun = "cluster" if scope.startswith("cluster:") else "server"
             blocker = BlockerKind.DOWNTIME
             sentence = (
                 f"{target} is in downtime until {facts.get('until', 'it is ended')}, set by {_by(facts)}; "
-                f"`primacy downtime end {target}` ends it, or start the recovery by hand"
+                f"`primacy {noun} downtime end {target}` ends it, or start the recovery by hand"
             )
         case "PAUSED":
             blocker = BlockerKind.PAUSED

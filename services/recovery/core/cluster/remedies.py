@@ -193,7 +193,10 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
 
 
 def of_no_candidate(primary: InstanceKey) -> Advice:
-    return by_hand(f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica")
+    return by_hand(
+        f"repair or add a replica, or change the policy;"
+        f" `primacy failover {primary} --if-failed --plan` shows each replica"
+    )
 
 
 def planned(plan: Plan | None) -> str:

@@ -54,7 +54,9 @@ def standby(
     if any(server.key == primary.key for server in joining):
         raise DeclarationRefused(f"{primary.key} is the primary of {alias}: name a replica, or another cluster")
     if is_endpoint(alias) and not record.subclusters:
-        raise DeclarationRefused(f"the cluster needs a name for the way back: `primacy name set {primary.key} NAME`")
+        raise DeclarationRefused(
+            f"the cluster needs a name for the way back: `primacy cluster name set {primary.key} NAME`"
+        )
     if name == alias and not record.subclusters:
         raise DeclarationRefused(f"{name} is the name of the cluster itself: choose another one with --name")
     if record.partner or (merged is not None and (merged.partner or merged.subclusters)):
@@ -123,7 +125,7 @@ def _require_reversible(primary: Instance, top: Instance, servers: Sequence[Inst
     own = {server.key for server in servers}
     if len(top.channels) + len(top.upstreams) > 1 or any(channel.source not in own for channel in top.upstreams):
         raise DeclarationRefused(
-            f"{top.key} has a channel from outside: end it with `primacy upstream remove {top.key}`"
+            f"{top.key} has a channel from outside: end it with `primacy cluster upstream remove {top.key}`"
         )
 
 
@@ -173,7 +175,7 @@ def replacement(member: MemberRecord, server: Instance, primary: Instance, alias
     has_own_data = member.role is Role.DIVERGED and server.executed_gtid_set
     if are_read and has_own_data and not _have_common_history(server, primary):
         raise DeclarationRefused(
-            f"{server.key} has never been a copy of {alias}: leave it out with `primacy forget {server.key}`"
+            f"{server.key} has never been a copy of {alias}: leave it out with `primacy server forget {server.key}`"
         )
     discarded = _discarded(server, primary) if are_read else "what it would lose could not be read"
     return f"all data of {server.key} is replaced with a copy of {alias}; {discarded}"
@@ -213,10 +215,14 @@ def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name:
     own = {member.server_uuid: member for member in record.members if member.subcluster == name}
     top = next(iter(tops_of([server for server in servers if server.server_uuid in own])), None)
     if top is None or not top.reading.last_check_valid or own[top.server_uuid].role not in (Role.REPLICA, Role.LEFT):
-        raise DeclarationRefused(f"{name} has no working primary: `primacy forget` removes servers that are gone")
+        raise DeclarationRefused(
+            f"{name} has no working primary: `primacy server forget` removes servers that are gone"
+        )
     below = {server.server_uuid: server for server in branch_of(top, servers)}
     if apart := next((member.endpoint for uuid, member in own.items() if uuid not in below), None):
-        raise DeclarationRefused(f"{apart} is not below {top.key}: let it return first, or `primacy forget {apart}`")
+        raise DeclarationRefused(
+            f"{apart} is not below {top.key}: let it return first, or `primacy server forget {apart}`"
+        )
     if foreign := next((server.key for uuid, server in below.items() if uuid not in own), None):
         raise DeclarationRefused(f"{foreign} replicates from {name}, and is no member of it: relocate it first")
     return top

@@ -198,6 +198,8 @@ def successor_in(situation: Situation, standby: str) -> InstanceKey:
         top for top in tops_of([server for server in own if server.reading.last_check_valid]) if top.key in candidates
     ]
     if not tops:
-        reason = f"no responding member of {standby} replicates from {primary}: see `primacy standby show {standby}`"
+        reason = (
+            f"no responding member of {standby} replicates from {primary}: see `primacy cluster standby show {standby}`"
+        )
         raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
     return tops[0].key

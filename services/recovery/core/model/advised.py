@@ -23,7 +23,7 @@ _WHY: Final = ("--reason", "WHY")
 
 
 def recover(server: InstanceKey) -> Request:
-    return Request.of(_RECOVERY + "StartRecovery", {"instance": server}, "recover", server)
+    return Request.of(_RECOVERY + "StartRecovery", {"instance": server}, "failover", server, "--if-failed")
 
 
 def failover(primary: InstanceKey, standby: str = "") -> Request:
@@ -37,12 +37,12 @@ def switchover(primary: InstanceKey) -> Request:
 
 
 def rejoin(server: InstanceKey) -> Request:
-    return Request.of(_RECOVERY + "StartRejoin", {"instance": server}, "rejoin", server)
+    return Request.of(_RECOVERY + "StartRejoin", {"instance": server}, "server", "rejoin", server)
 
 
 def rebuild(server: InstanceKey, *, from_primary: bool = False) -> Request:
     fields, donor = {"instance": server, "primary_donor": from_primary}, ("--from-primary",) * from_primary
-    return Request.of(_RECOVERY + "StartRebuild", fields, "rebuild", server, *donor)
+    return Request.of(_RECOVERY + "StartRebuild", fields, "server", "rebuild", server, *donor)
 
 
 def acknowledge(target: str | InstanceKey) -> Request:
@@ -62,7 +62,7 @@ def acknowledge_setback(server: InstanceKey) -> Request:
 
 def export_errant(server: InstanceKey) -> Request:
     method = "primacy.recovery.v1.ExportService/ExportErrant"
-    return Request.of(method, {"instance": server}, "errant", "export", server)
+    return Request.of(method, {"instance": server}, "server", "errant", "export", server)
 
 
 # Changes of one server. An empty channel is the only one.
@@ -70,7 +70,7 @@ def export_errant(server: InstanceKey) -> Request:
 
 def read_only(server: InstanceKey, *, on: bool) -> Request:
     fields = {"instance": server, "read_only": on}
-    return Request.of(_TOPOLOGY + "SetReadOnly", fields, "read-only", server, value_text(on))
+    return Request.of(_TOPOLOGY + "SetReadOnly", fields, "server", "read-only", server, value_text(on))
 
 
 def start_replication(server: InstanceKey, channel: str = "") -> Request:
@@ -95,7 +95,7 @@ def skip_transaction(server: InstanceKey, channel: str = "") -> Request:
 
 def _of_channel(method: str, verb: str, server: InstanceKey, channel: str) -> Request:
     fields = {"instance": server, "channel": channel}
-    return Request.of(_TOPOLOGY + method, fields, "replication", verb, server, *_channel_option(channel))
+    return Request.of(_TOPOLOGY + method, fields, "server", "replication", verb, server, *_channel_option(channel))
 
 
 def _channel_option(channel: str) -> tuple[str, ...]:
@@ -104,11 +104,11 @@ def _channel_option(channel: str) -> tuple[str, ...]:
 
 def stop_waiting_for_replicas(server: InstanceKey) -> Request:
     fields = {"instance": server, "source_side": False}
-    return Request.of(_TOPOLOGY + "SetSemiSync", fields, "semi-sync", server, "--source", "off")
+    return Request.of(_TOPOLOGY + "SetSemiSync", fields, "server", "semi-sync", server, "--source", "off")
 
 
 def enable_gtid(cluster: str) -> Request:
-    return Request.of(_TOPOLOGY + "EnableClusterGtid", {"cluster": cluster}, "gtid", "enable", cluster)
+    return Request.of(_TOPOLOGY + "EnableClusterGtid", {"cluster": cluster}, "cluster", "enable-gtid", cluster)
 
 
 # The record.
@@ -122,12 +122,12 @@ def adopt(server: InstanceKey) -> Request:
 
 def split(server: InstanceKey) -> Request:
     fields = {"instance": server, "alias": "NEW"}
-    request = Request.of(_CLUSTER + "SplitCluster", fields, "split", server, "--name", "NEW")
+    request = Request.of(_CLUSTER + "SplitCluster", fields, "cluster", "split", server, "--name", "NEW")
     return request.that("keeps it as a cluster of its own")
 
 
 def forget(server: InstanceKey) -> Request:
-    return Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "forget", server)
+    return Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "server", "forget", server)
 
 
 def resume(cluster: str) -> Request:
@@ -136,12 +136,14 @@ def resume(cluster: str) -> Request:
 
 def accept_upstream(cluster: str, channel: str) -> Request:
     fields = {"cluster": cluster, "channel": channel}
-    return Request.of(_CLUSTER + "AcceptUpstream", fields, "upstream", "accept", cluster, *_channel_option(channel))
+    return Request.of(
+        _CLUSTER + "AcceptUpstream", fields, "cluster", "upstream", "accept", cluster, *_channel_option(channel)
+    )
 
 
 def remove_upstream(cluster: str, channel: str) -> Request:
     fields, option = {"cluster": cluster, "channel": channel}, _channel_option(channel)
-    request = Request.of(_CLUSTER + "RemoveUpstream", fields, "upstream", "remove", cluster, *option)
+    request = Request.of(_CLUSTER + "RemoveUpstream", fields, "cluster", "upstream", "remove", cluster, *option)
     return request.that(gives_up="the import")
 
 
@@ -150,7 +152,7 @@ def undrain(server: InstanceKey) -> Request:
 
 
 def forget_router(name: str) -> Request:
-    return Request.of("primacy.recovery.v1.HealthService/ForgetRouter", {"name": name}, "routing", "forget", name)
+    return Request.of("primacy.recovery.v1.HealthService/ForgetRouter", {"name": name}, "router", "forget", name)
 
 
 # The registry. `name` is how the command line names a scope: see `scope_argument`.
@@ -179,7 +181,8 @@ def _camel_case(field: str) -> str:
 
 def end_downtime(scope: Scope, name: str) -> Request:
     fields = {"instance": scope.instance} if scope.instance else {"cluster": scope.cluster_id}
-    return Request.of(_REGISTRY + "EndDowntime", fields, "downtime", "end", name).that("ends the downtime")
+    noun = "server" if scope.instance else "cluster"
+    return Request.of(_REGISTRY + "EndDowntime", fields, noun, "downtime", "end", name).that("ends the downtime")
 
 
 def enable_recoveries() -> Request:
@@ -189,7 +192,7 @@ def enable_recoveries() -> Request:
 
 
 def delete_server_key(server: InstanceKey) -> Request:
-    return Request.of(_REGISTRY + "DeleteServerKey", {"instance": server}, "server-key", "delete", server)
+    return Request.of(_REGISTRY + "DeleteServerKey", {"instance": server}, "server", "key", "delete", server)
 
 
 def durability_command(scope: str, level: str) -> str:

@@ -18,7 +18,7 @@ class RecoveryUnknown(DomainError):
     recovery_id: str
 
     def __str__(self) -> str:
-        return f"recovery {self.recovery_id} is not known; `primacy recoveries` lists those that are stored"
+        return f"recovery {self.recovery_id} is not known; `primacy history` lists those that are stored"
 
 
 @dataclass

@@ -69,7 +69,7 @@ def rebuild(run: Run) -> Procedure[None]:
         if run.recovery.begun_copy.subject and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
             yield from _detach_uncompared(run)
         state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
-        raise Abort(f"{abort}; {state}`primacy rebuild {server}` copies it again") from None
+        raise Abort(f"{abort}; {state}`primacy server rebuild {server}` copies it again") from None
 
 
 def _plan_of(run: Run) -> Plan:
@@ -102,7 +102,8 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     has_moved = isinstance(errant, Unknown) and run.old_primary.executed_gtid_set != position
     if has_moved or (isinstance(errant, Has) and errant != exported):
         raise Abort(
-            f"its errant transactions have changed during the export; `primacy rebuild {copy.instance}` repeats it"
+            f"its errant transactions have changed during the export;"
+            f" `primacy server rebuild {copy.instance}` repeats it"
         )
     yield from require(copy)
     return inventory
@@ -155,7 +156,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if not clones and not situation.rebuild_hook:
         reason = (
             f"the copy to {server.key} needs a `rebuild` hook, see docs/how-to/rebuild.md; or restore it from a"
-            f" backup after `primacy errant export {server.key}`, then `primacy rejoin {server.key}`"
+            f" backup after `primacy server errant export {server.key}`, then `primacy server rejoin {server.key}`"
         )
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
     scope = situation.snapshot.scope_argument(primary.cluster_id)

@@ -102,7 +102,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
 
 def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
     """Return why a server cannot follow the primary with the data that it has."""
-    known, rebuild = situation.extra, f"`primacy rebuild {server.key}`"
+    known, rebuild = situation.extra, f"`primacy server rebuild {server.key}`"
     if situation.cluster.is_forked(server):
         return PlanRefusal.QUARANTINED, f"{server.key} cannot be compared: {FORKED}; back it up, then {rebuild}"
     match compare(server, primary):

@@ -87,7 +87,7 @@ def steps_by_position(
         ChangeRefusal.NO_GTID,
         f"{replica.key} uses file and offset, which are not valid on {target.key}, so it can be moved "
         "only beside its source or below a sibling; or switch it to GTID first: "
-        f"`primacy replication gtid {replica.key} on`",
+        f"`primacy server replication gtid {replica.key} on`",
     )
 
 
@@ -224,7 +224,7 @@ def _check_positioning(replica: Instance, target: Instance, channel: Replication
         raise Refused(
             ChangeRefusal.NO_GTID,
             f"{replica.key} uses file and offset, which are not valid on {target.key} without GTID; "
-            "switch it to GTID first (`primacy replication gtid HOST:PORT on`)",
+            "switch it to GTID first (`primacy server replication gtid HOST:PORT on`)",
         )
     if replica.flavor is not target.flavor:
         raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {replica.key} and {target.key} are of different flavors")
@@ -275,7 +275,7 @@ def check_sets(
     if lost:
         raise Refused(
             ChangeRefusal.PURGED,
-            f"{target.key} has purged {lost}, which {replica.key} lacks: `primacy rebuild {replica.key}`",
+            f"{target.key} has purged {lost}, which {replica.key} lacks: `primacy server rebuild {replica.key}`",
         )
     alone = missing(has, will_have)
     if alone and source is not None:
@@ -291,7 +291,7 @@ def check_sets(
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{replica.key} has {alone}, which neither {target.key} nor any server above it has; "
-            f"`primacy rebuild {replica.key}` exports them and replaces its data",
+            f"`primacy server rebuild {replica.key}` exports them and replaces its data",
         )
     parted = (
         has.parted_domains(will_have)
@@ -300,7 +300,7 @@ def check_sets(
     )
     if parted:
         problem = f"the history of {replica.key} has diverged from that of {target.key} in domain {min(parted)}"
-        raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}: `primacy rebuild {replica.key}`")
+        raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}: `primacy server rebuild {replica.key}`")
 
 
 def _will_have(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:

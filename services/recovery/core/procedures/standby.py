@@ -1,6 +1,6 @@
 """Moves one replica to the source that its subcluster requires; `cluster/standbys.py` decides which. Pure.
 
-The move is a topology change like `primacy relocate`, with its checks and its rollback.
+The move is a topology change like `primacy server relocate`, with its checks and its rollback.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ def plan_standby_move(situation: Situation) -> Plan:
             reason = f"{source.key} may have errant transactions, which would spread: {extra.why}"
             return refused(situation, (), PlanRefusal.QUARANTINED, reason)
         if errant := extra.transactions if isinstance(extra, Has) else logged_alone(source, [above]):
-            reason = f"the errant transactions of {source.key} would spread ({errant}): `primacy rebuild {source.key}`"
+            reason = (
+                f"the errant transactions of {source.key} would spread ({errant}):"
+                f" `primacy server rebuild {source.key}`"
+            )
             return refused(situation, (), PlanRefusal.QUARANTINED, reason)
     change = _change(situation)
     if change.refusal is not None:

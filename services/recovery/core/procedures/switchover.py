@@ -239,15 +239,15 @@ def _why_not_in_pair(situation: Situation, partner: Instance) -> Obstacle | None
     """Return why two co-primaries cannot exchange their roles. Both keep their channels, so no other is promoted."""
     primary = situation.primary
     if situation.target not in (None, partner.key):
-        remedy = f"switch over to that one, or end the pair with `primacy replication reset {primary.key}`"
+        remedy = f"switch over to that one, or end the pair with `primacy server replication reset {primary.key}`"
         return PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} has the co-primary {partner.key}: {remedy}"
     if partner.read_only is not True or partner.takes_writes:
-        remedy = f"`primacy read-only {partner.key} on` makes it passive"
+        remedy = f"`primacy server read-only {partner.key} on` makes it passive"
         return PlanRefusal.PRIMARY_NOT_UNIQUE, f"the co-primary {partner.key} may take writes too; {remedy}"
     if by_position(primary, partner.key) or by_position(partner, primary.key) or not situation.start_replication:
         return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
     if not primary.replicating:
-        remedy = f"`primacy replication start {primary.key}`"
+        remedy = f"`primacy server replication start {primary.key}`"
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not replicate from its co-primary: {remedy}"
     return None
 
@@ -301,7 +301,7 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     broken = why_broken(target, situation.failed, None if positions else choice.replica_set.flavor)
     if broken is not None:
         mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.replica_set.by_gtid
-        remedy = f", as other replicas do: `primacy replication gtid {target.key} on`" if mixed else ""
+        remedy = f", as other replicas do: `primacy server replication gtid {target.key} on`" if mixed else ""
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
     without = why_no_source(target)
     if without is not None and (positions or len(situation.replicas) > 1):

@@ -32,7 +32,7 @@ def why_closed(cluster: Cluster, recovery: Recovery) -> str:
     record = cluster.record
     if record is None or record.closure is None or opens_writes(recovery):
         return ""
-    return f"{record.closure}; `primacy read-only {record.endpoint} off` opens them"
+    return f"{record.closure}; `primacy server read-only {record.endpoint} off` opens them"
 
 
 def keeping_closed(step: Step, cluster: Cluster) -> Step:

@@ -238,7 +238,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
         return ""
     return (
         f"it lacks {loss.gtid_set}, which {', '.join(holders)} may have: the failover waits for a response until"
-        f" {until:%H:%M:%S} UTC (replica_wait); `primacy recover {situation.failed}` accepts the loss now"
+        f" {until:%H:%M:%S} UTC (replica_wait); `primacy failover {situation.failed} --if-failed` accepts the loss now"
     )
 
 

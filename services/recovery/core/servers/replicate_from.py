@@ -98,7 +98,7 @@ def why_out_of_order(
         if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):
             return (
                 f"{source.key} has logged transactions of a former primary after newer ones, and this server would"
-                f" skip some: `primacy rebuild {replica.key}`"
+                f" skip some: `primacy server rebuild {replica.key}`"
             )
     return ""
 

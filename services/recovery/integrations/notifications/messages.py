@@ -313,7 +313,7 @@ def digest(notifications: Sequence[Notification]) -> Notification:
         (
             *titles,
             *((f"and {further} more.",) if further else ()),
-            "To do: `primacy status` and `primacy recoveries` list them.",
+            "To do: `primacy status` and `primacy history` list them.",
         ),
     )
 
@@ -447,9 +447,12 @@ def _to_do(recovery: Recovery) -> Facts:
     if recovery.state is RecoveryState.FAILED and recovery.kind is RecoveryKind.FORMER_PRIMARY:
         yield "To do", f"stop {failed}, or keep applications away from it"
     elif recovery.state is RecoveryState.FAILED and recovery.kind.begins_with_freeze:
-        yield "To do", f"`primacy plan {failed}` shows why; `primacy recover {failed}` tries again"
+        yield ("To do", f"`primacy failover {failed} --if-failed` tries again; with --plan, it shows the obstacles")
     elif _may_have_lost(recovery):
-        yield "To do", f"keep the data of {failed}: when it runs again, `primacy errant export {failed}` saves the loss"
+        yield (
+            "To do",
+            f"keep the data of {failed}: when it runs again, `primacy server errant export {failed}` saves the loss",
+        )
     elif recovery.kind.begins_with_freeze and recovery.state.promoted:
-        yield "To do", f"start {failed}; if it does not rejoin automatically: `primacy rejoin {failed}`"
-    yield "Details", f"`primacy recoveries show {recovery.recovery_id}`"
+        yield "To do", f"start {failed}; if it does not rejoin automatically: `primacy server rejoin {failed}`"
+    yield "Details", f"`primacy history {recovery.recovery_id}`"

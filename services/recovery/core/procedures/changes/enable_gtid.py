@@ -82,7 +82,9 @@ def _members(context: ChangeContext) -> list[Instance]:
         try:
             members.append(context.answering(known.key))
         except Refused as refused:
-            remedy = f"every member must take part: start it; if it is permanently gone: `primacy forget {known.key}`"
+            remedy = (
+                f"every member must take part: start it; if it is permanently gone: `primacy server forget {known.key}`"
+            )
             raise Refused(refused.refusal, f"{refused.reason}; {remedy}") from None
         if known.flavor is not primary.flavor:
             raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {known.key} and {primary.key} are of different flavors")
@@ -106,7 +108,7 @@ def _check_replicates(
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
             f"{member.key} replicates from no member, and would miss transactions without a GTID unnoticed:"
-            f" attach it first, or `primacy forget {member.key}`",
+            f" attach it first, or `primacy server forget {member.key}`",
         )
     for channel in channels:
         if channel.gtid_positioning and not must_catch_up:
@@ -115,7 +117,7 @@ def _check_replicates(
             raise Refused(
                 ChangeRefusal.NOT_A_REPLICA,
                 f"{member.key} does not replicate from {channel.source}, and must catch up with it:"
-                f" `primacy replication start {member.key}`",
+                f" `primacy server replication start {member.key}`",
             )
         if channel.sql_delay >= context.request.timeout:
             raise Refused(
@@ -156,7 +158,7 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
         raise Refused(
             ChangeRefusal.CHANNEL_NOT_NAMED,
             f"{replica.key} has several channels, which share one GTID position: if each source has a gtid_domain_id"
-            f" of its own, `primacy replication gtid {replica.key} on --channel NAME`",
+            f" of its own, `primacy server replication gtid {replica.key} on --channel NAME`",
         )
     if own := missing(has, MariadbGtidSet.parse(state.replica_position)):
         raise Refused(

@@ -111,7 +111,8 @@ def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     if not isinstance(has, MysqlGtidSet) or not isinstance(there, MysqlGtidSet):
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
-            f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB: `primacy rebuild {replica.key}`",
+            f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB:"
+            f" `primacy server rebuild {replica.key}`",
         )
     alone = missing(has, there)
     assert isinstance(alone, MysqlGtidSet)
@@ -125,7 +126,8 @@ def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     if chosen.count() > MAX_INJECTED:
         raise Refused(
             ChangeRefusal.TOO_MANY,
-            f"{chosen.count()} transactions exceed {MAX_INJECTED}: name some, or `primacy rebuild {replica.key}`",
+            f"{chosen.count()} transactions exceed {MAX_INJECTED}: name some,"
+            f" or `primacy server rebuild {replica.key}`",
         )
     return chosen
 
@@ -136,7 +138,7 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{chosen} {'changed' if changes_data else 'could not be read, and may have changed'} data on"
-            f" {replica.key}, which empty transactions would hide: `primacy rebuild {replica.key}`;"
+            f" {replica.key}, which empty transactions would hide: `primacy server rebuild {replica.key}`;"
             " if you have made the data equal, add --force",
         )
     step = change_step(_primary(context, replica), f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
@@ -261,7 +263,7 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
             f"{claimed[0]} may have been promoted in place of {instance.key}, and may have newer writes:"
-            " `primacy blockers` shows how to keep either",
+            " `primacy status --full` shows how to keep either",
         )
     if objection := why_abandons(situation, instance):
         raise Refused(
@@ -276,7 +278,7 @@ def _notes(context: ChangeContext, instance: Instance, *, sets_intent: bool) -> 
     if sets_intent:
         return [
             "this closes the writes of the cluster: every later primary stays read-only too, even one that you promote"
-            " by hand, until `primacy read-only PRIMARY off`"
+            " by hand, until `primacy server read-only PRIMARY off`"
         ]
     if instance.key == context.primary and not context.cluster.is_closed:
         return [f"{instance.key} is the primary, but the writes of its cluster stay open: a successor would take them"]

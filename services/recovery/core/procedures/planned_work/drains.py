@@ -110,7 +110,7 @@ def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: Insta
     if primary.group is not None:
         raise WorkRefused(
             f"{primary.key} belongs to a Galera cluster or a replication group, which moves roles by itself:"
-            " use `primacy downtime begin`"
+            " use `primacy server downtime begin`"
         )
     effects = []
     for server in map(place.server, keys):
@@ -128,7 +128,7 @@ def _errant(place: Workplace, server: Instance) -> tuple[str, ...]:
     key = server.key
     if not instance_of(place.discovered, key).errant_gtid_set and place.role_of(server) is not Role.DIVERGED:
         return ()
-    return (f"warning: {key} has transactions that the primary lacks; `primacy errant export {key}` saves them",)
+    return (f"warning: {key} has transactions that the primary lacks; `primacy server errant export {key}` saves them",)
 
 
 def _entry(place: Workplace, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
@@ -308,13 +308,15 @@ def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
         error = channel.sql_error or channel.io_error
         raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}; see `primacy explain {key}`")
     if role in (Role.RIVAL, Role.DIVERGED, Role.COPYING) or (role is None and not server.sources):
-        raise WorkRefused(f"{key} stays drained, because its data is not that of its cluster: `primacy rebuild {key}`")
+        raise WorkRefused(
+            f"{key} stays drained, because its data is not that of its cluster: `primacy server rebuild {key}`"
+        )
     if role is not Role.REPLICA:
         return Waiting(f"{key} has not rejoined yet{_blocker(place, key)}")
     if server.takes_writes and server.server_uuid != place.record.partner:
         return Waiting(f"{key} is not read-only{_blocker(place, key)}")
     if not server.sources:
-        raise WorkRefused(f"{key} stays drained, because it has no source: `primacy rejoin {key}`")
+        raise WorkRefused(f"{key} stays drained, because it has no source: `primacy server rejoin {key}`")
     for channel in server.channels:
         if channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.OFF and not channel.io_errno:
             request = ChangeRequest(ChangeKind.START_REPLICATION, key, channel=channel.name, owner=owner)
@@ -368,7 +370,9 @@ def require_source(primary: Instance) -> None:
         lines = "log_bin; log_slave_updates" if is_mariadb else "log_bin (in place of skip-log-bin or disable-log-bin)"
         raise WorkRefused(f"{primary.key} needs these lines under [mysqld] in its option file, and a restart: {lines}")
     if primary.allows_anonymous:
-        raise WorkRefused(f"{primary.key} has no GTIDs: `primacy gtid enable {primary.key}` enables them while it runs")
+        raise WorkRefused(
+            f"{primary.key} has no GTIDs: `primacy cluster enable-gtid {primary.key}` enables them while it runs"
+        )
 
 
 def single_server(members: Sequence[Instance]) -> Instance:
@@ -380,7 +384,7 @@ def single_server(members: Sequence[Instance]) -> Instance:
         )
     require_source(first)
     if not first.leads:
-        raise WorkRefused(f"{first.key} is read-only: `primacy read-only {first.key} off` makes it writable")
+        raise WorkRefused(f"{first.key} is read-only: `primacy server read-only {first.key} off` makes it writable")
     return first
 
 
@@ -392,7 +396,7 @@ def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:
         return False
     if entry is None and (server.replicating or server.key == place.primary.key):
         return True
-    remedy = f"`primacy {'undrain' if entry else 'rebuild'} {server.key}`"
+    remedy = f"`primacy {'undrain' if entry else 'server rebuild'} {server.key}`"
     raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service: {remedy}")
 
 

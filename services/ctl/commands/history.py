@@ -1,0 +1,304 @@
+"""`primacy history`: recoveries, calls, blocked attempts and changes of findings, on one timeline."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import json
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from typing import Annotated, Final, TypeVar
+
+import typer
+from google.protobuf.timestamp_pb2 import Timestamp
+from primacy.analysis.v1 import analysis_pb2
+from primacy.consensus.v1 import audit_pb2
+from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from services.ctl.arguments import parse_endpoint, parse_seconds
+from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, leader_first
+from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
+from services.ctl.failure import CtlError, Exit
+from services.ctl.output import PAGE_SIZE, ListT, OutputFormat, PageT
+from services.ctl.session import CommandSession, OptionGroup, command
+from services.ctl.views.history import History, history_lines
+from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
+from services.shared.runtime.clock import utc_now
+
+T = TypeVar("T")
+
+_LOOK_AGAIN_S: Final = 1.0
+_SCREEN: Final = 10
+_MANY: Final = 100
+_RECONCILIATIONS: Final = (pb.RECOVERY_KIND_RECONCILE, pb.RECOVERY_KIND_UPSTREAM, pb.RECOVERY_KIND_STANDBY)
+
+
+class State(enum.StrEnum):
+    """State of a recovery."""
+
+    RUNNING = "running"
+    SUCCEEDED = "succeeded"
+    SUCCEEDED_WITH_LOSSES = "succeeded-with-losses"
+    FAILED = "failed"
+    OTHER_PROMOTED = "other-promoted"
+    CANCELLED = "cancelled"
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryFilter(OptionGroup):
+    """The options that only recoveries have, as a request."""
+
+    request: pb.ListRecoveriesRequest
+
+    @classmethod
+    def of(
+        cls,
+        state: Annotated[list[State] | None, typer.Option(help="Only recoveries in this state; repeatable.")] = None,
+        requested: Annotated[
+            bool | None, typer.Option("--requested/--automatic", help="Only requested, or only automatic, recoveries.")
+        ] = None,
+        unacknowledged: Annotated[
+            bool, typer.Option("--unacknowledged", help="Only recoveries that are not acknowledged.")
+        ] = False,
+    ) -> RecoveryFilter:
+        states = [pb.Recovery.State.Value(f"STATE_{choice.name}") for choice in state or ()]
+        automatic = None if requested is None else not requested
+        return cls(pb.ListRecoveriesRequest(states=states, automatic=automatic, unacknowledged=unacknowledged))
+
+
+@dataclass(frozen=True, slots=True)
+class CallFilter(OptionGroup):
+    """The options that only calls have, as a request."""
+
+    request: audit_pb2.ListAuditRecordsRequest
+
+    @classmethod
+    def of(
+        cls,
+        who: Annotated[str, typer.Option(metavar="NAME", help="Only calls of this person or program.")] = "",
+        method: Annotated[str, typer.Option(metavar="NAME", help="Only calls of this method: SetPolicy.")] = "",
+        text: Annotated[str, typer.Option("--text", metavar="TEXT", help="Only calls that contain this text.")] = "",
+    ) -> CallFilter:
+        return cls(audit_pb2.ListAuditRecordsRequest(caller=who, method=method, text=text))
+
+
+@dataclass(frozen=True, slots=True)
+class _Query:
+    """What all sources have in common; each method returns its newest entries, or raises `CtlError`."""
+
+    suite: Suite
+    cluster: str
+    instance: str
+    since: Timestamp | None
+    limit: int
+
+    def recoveries_request(self, given: RecoveryFilter, *, everything: bool) -> pb.ListRecoveriesRequest:
+        request = pb.ListRecoveriesRequest(
+            cluster=self.cluster,
+            instance=self.instance,
+            kinds=[]
+            if everything
+            else [kind for kind in pb.RecoveryKind.values() if kind and kind not in _RECONCILIATIONS],
+            since_time=self.since,
+            page_size=min(self.limit, PAGE_SIZE),  # The group keeps no more than one page.
+            view=pb.RECOVERY_VIEW_FULL,
+        )
+        request.MergeFrom(given.request)
+        return request
+
+    async def calls(self, given: CallFilter, *, with_dry_runs: bool) -> list[audit_pb2.AuditRecord]:
+        request = audit_pb2.ListAuditRecordsRequest(since_time=self.since)
+        request.MergeFrom(given.request)
+        names = await self._names_of_cluster() if self.cluster else []
+
+        def is_wanted(record: audit_pb2.AuditRecord) -> bool:
+            return (
+                (with_dry_runs or '"validate_only":true' not in record.arguments.replace(" ", ""))
+                and (not names or _names_any(record, names))
+                and (not self.instance or _names_any(record, [self.instance]))
+            )
+
+        return await self._newest(
+            lambda page: self.suite.first(AUDIT.call(lambda stub: stub.ListAuditRecords, page)),
+            request,
+            lambda page: [record for record in page.records if is_wanted(record)],
+        )
+
+    async def _names_of_cluster(self) -> list[str]:
+        """Return all that a request may have named the cluster by."""
+        request = health_pb2.GetHealthRequest(cluster=self.cluster)
+        names = [self.cluster]
+        for cluster in (await self.suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))).clusters:
+            names += [cluster.cluster_id, cluster.name, *(member.endpoint for member in cluster.members)]
+        return names
+
+    async def attempts(self) -> list[pb.Attempt]:
+        nodes = await leader_first(self.suite)
+        return await self._newest(
+            lambda page: self.suite.first(RECOVERY.call(lambda stub: stub.ListAttempts, page, passed_on=False), nodes),
+            pb.ListAttemptsRequest(cluster=self.cluster),
+            lambda page: [entry for entry in page.attempts if self._includes(entry.instance, entry.begin_time)],
+        )
+
+    async def finding_changes(self) -> list[analysis_pb2.FindingChange]:
+        return await self._newest(
+            lambda page: self.suite.first(ANALYSIS.call(lambda stub: stub.ListChanges, page)),
+            analysis_pb2.ListChangesRequest(cluster=self.cluster)
+            if self.cluster
+            else analysis_pb2.ListChangesRequest(),
+            lambda page: [change for change in page.changes if self._includes(change.instance, change.change_time)],
+        )
+
+    def _includes(self, instance: str, time: Timestamp) -> bool:
+        is_recent = self.since is None or time.ToNanoseconds() >= self.since.ToNanoseconds()
+        return is_recent and self.instance in ("", instance)
+
+    async def _newest(
+        self, ask: Callable[[ListT], Awaitable[PageT]], request: ListT, wanted: Callable[[PageT], list[T]]
+    ) -> list[T]:
+        entries: list[T] = []
+        request.page_size = min(max(self.limit, _MANY), PAGE_SIZE)
+        while len(entries) < self.limit:
+            page = await ask(request)
+            entries += wanted(page)
+            request.page_token = page.next_page_token
+            if not page.next_page_token:
+                break
+        return entries[: self.limit]
+
+
+def _names_any(record: audit_pb2.AuditRecord, names: Sequence[str]) -> bool:
+    """Return whether a call has one of the names as a whole value: `shop` is not `shop2`."""
+    return any(json.dumps(name, ensure_ascii=False) in record.arguments + record.replaced for name in names)
+
+
+@command()
+async def history(
+    session: CommandSession[History],
+    recovery_filter: RecoveryFilter,
+    call_filter: CallFilter,
+    subject: Annotated[
+        str,
+        typer.Argument(
+            metavar="ID|CLUSTER", help="One recovery: its id, or the first characters of it. Otherwise as --cluster."
+        ),
+    ] = "",
+    recoveries: Annotated[bool, typer.Option("--recoveries", help="List recoveries.")] = False,
+    calls: Annotated[bool, typer.Option("--calls", help="List the calls in the audit log.")] = False,
+    blocked: Annotated[
+        bool, typer.Option("--blocked", help="List recoveries that were blocked or refused, as the leader saw them.")
+    ] = False,
+    findings: Annotated[bool, typer.Option("--findings", help="List changes of findings.")] = False,
+    everything: Annotated[bool, typer.Option("--all", help="Include reconciliations, and calls with --plan.")] = False,
+    cluster: Annotated[
+        str, typer.Option("--cluster", metavar="CLUSTER", help="Only this cluster: its id, alias or any member.")
+    ] = "",
+    instance: Annotated[str, typer.Option(metavar="HOST:PORT", help="Only entries about this server.")] = "",
+    since: Annotated[str, typer.Option(metavar="DURATION", help="Only entries within this time, such as 24h.")] = "",
+    limit: Annotated[
+        int | None, typer.Option(min=1, help="Most entries; default: 10, with --since or in JSON 100 of each kind.")
+    ] = None,
+    full: Annotated[bool, typer.Option("--full", help="With an id: show the policy, each gate and each step.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Continue, and show each change of a recovery.")] = False,
+) -> Exit:
+    """List recoveries and the calls in the audit log, newest first, or show one recovery.
+
+    --recoveries, --calls, --blocked and --findings choose the kinds of entries; so does a filter that only one kind
+    has. The group keeps the last 1000 recoveries that have ended. The audit log has every call that needs the role
+    operator or admin, even a refused one, for the time in the setting audit.keep; `says` marks a name in the request
+    that is not the caller's.
+
+    With an id and --watch, the command ends with the recovery: exit code 0 if it succeeded, 5 if there were losses, 1
+    if it failed. Exit code 4 if one kind of entries could not be read.
+    """
+    if may_be_id(subject):
+        return await _show_one(session, await whole_id(session.suite, subject), watch=watch, full=full)
+    if subject and cluster:
+        raise CtlError("name the cluster once", Exit.USAGE)
+    is_screen = session.output is OutputFormat.TEXT and not (since or watch)
+    query = _Query(
+        session.suite,
+        subject or cluster,
+        instance and parse_endpoint(instance),
+        _time_ago(since) if since else None,
+        limit or (_SCREEN if is_screen else _MANY),
+    )
+    request = query.recoveries_request(recovery_filter, everything=everything)
+    recoveries = recoveries or bool(recovery_filter.request.ListFields())
+    calls = calls or bool(call_filter.request.ListFields())
+    if watch:
+        if calls or blocked or findings:
+            raise CtlError("--watch shows only recoveries", Exit.USAGE)
+        async for recovery in _changes(session.suite, request):
+            session.show(partial(recoveries_lines, (recovery,)), {"recoveries": [recovery]})
+        return Exit.OK
+
+    is_default = not (recoveries or calls or blocked or findings)
+    entries: History = {}
+    failures: list[CtlError] = []
+
+    async def read(source: Awaitable[list[T]]) -> list[T] | None:
+        try:
+            return await source
+        except CtlError as error:
+            if error.exit_code is not Exit.UNAVAILABLE:
+                raise
+            failures.append(error)  # During an outage, the other kinds are still of use.
+            return None
+
+    if (recoveries or is_default) and (ran := await read(list_recoveries(session.suite, request))) is not None:
+        entries["recoveries"] = ran
+    if (calls or is_default) and (
+        called := await read(query.calls(call_filter, with_dry_runs=calls or everything))
+    ) is not None:
+        entries["calls"] = called
+    if blocked and (attempts := await read(query.attempts())) is not None:
+        entries["attempts"] = attempts
+    if findings and (changes := await read(query.finding_changes())) is not None:
+        entries["finding_changes"] = changes
+    if not entries:
+        raise failures[0]
+    session.show(lambda: history_lines(entries, query.limit), entries)
+    for failure in failures:
+        sys.stderr.write(f"primacy: the list is not complete: {failure}\n")
+    return Exit.UNAVAILABLE if failures else Exit.OK
+
+
+def _time_ago(duration: str) -> Timestamp:
+    time = Timestamp()
+    time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(duration)))
+    return time
+
+
+async def _show_one(session: CommandSession[History], recovery_id: str, *, watch: bool, full: bool) -> Exit:
+    settings = session.suite.settings
+    trace_url = "" if settings is None else settings.trace_url
+
+    def show(recovery: pb.Recovery) -> None:
+        view = partial(recovery_lines, recovery, trace_url) if full else partial(summary_lines, recovery)
+        session.show(view, {"recoveries": [recovery]})
+
+    if not watch:
+        request = pb.GetRecoveryRequest(recovery_id=recovery_id)
+        show((await session.suite.first(RECOVERY.call(lambda stub: stub.GetRecovery, request))).recovery)
+        return Exit.OK
+    recovery = pb.Recovery()
+    async for recovery in follow(session.suite, recovery_id):
+        show(recovery)
+    return outcome(recovery)
+
+
+async def _changes(suite: Suite, request: pb.ListRecoveriesRequest) -> AsyncIterator[pb.Recovery]:
+    """Yield the existing recoveries, oldest first, then each new or changed one; polls once a second."""
+    seen: dict[str, bytes] = {}
+    while True:
+        for recovery in reversed(await list_recoveries(suite, request)):
+            content = recovery.SerializeToString(deterministic=True)
+            if seen.get(recovery.recovery_id) != content:
+                seen[recovery.recovery_id] = content
+                yield recovery
+        await asyncio.sleep(_LOOK_AGAIN_S)
