@@ -116,7 +116,9 @@ RETURNS = {
     "purged": (replace(UP, purged_gtid_set=gtids(90)), replica("a", 80, channels=()), ["server rebuild a"]),
     "own data lost": (replace(UP, executed_gtid_set=AHEAD), DETACHED, ["server rebuild a"]),
     "too old": (UP, replace(DETACHED, version="8.0.40"), [Upgrade, "server rejoin a"]),
-    "too old, with more": (UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "server rebuild a"]),
+    "too old, with more": (
+        UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "server rebuild a"],
+    ),
     "no GTIDs": (UP, replace(DETACHED, gtid_mode="OFF"), [ByHand]),
     "primary is read-only": (replace(UP, read_only=True), DETACHED, [ByHand, "server rejoin a"]),
     "clients write": (
@@ -163,7 +165,9 @@ CHANNELS = {
         "replica-broken", replace(UP, purged_gtid_set=gtids(80)), replica("a", 80, **REFUSED),
         [ByHand, "server replication start a"],
     ),
-    "purged": ("replica-broken", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["server rebuild a"]),
+    "purged": (
+        "replica-broken", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["server rebuild a"],
+    ),
     "purged while it was stopped": (
         "replica-not-receiving", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, io_state=ThreadState.OFF),
         ["server rebuild a"],
