@@ -132,6 +132,10 @@ class Action(enum.StrEnum):
     MAKE_WRITABLE = enum.auto()
     WRONG_COMMAND = enum.auto()
     CANCEL = enum.auto()
+    USE_UP_ATTEMPTS = enum.auto()
+    APPLIER_TIMEOUT = enum.auto()
+    APPLIER_ERROR = enum.auto()
+    RESTART_STOPPED = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -220,6 +224,10 @@ class Plan:
 ONLY_SIMULATED: Final = frozenset(
     {
         Action.KILL_IN_TRANSACTION,
+        Action.USE_UP_ATTEMPTS,
+        Action.APPLIER_TIMEOUT,
+        Action.APPLIER_ERROR,
+        Action.RESTART_STOPPED,
         Action.STALL_LINK,
         Action.RETURN_EMPTY,
         Action.RETURN_FROM_SNAPSHOT,

@@ -253,6 +253,12 @@ PROOFS: Final[Mapping[str, Circumstance]] = {
         policies=(Policy.LOSSLESS, Policy.BOUNDED),
         options=_SOON,
     ),
+    "the policy rebuilds only what no client saw committed": Circumstance(
+        (Step(1, Action.KILL_AHEAD, hold_s=1),),
+        protections=(*_ASYNC, *_WAITING),
+        options="--rebuild-unacknowledged",
+        rebuilds=False,
+    ),
 }
 
 _R1_IS_AHEAD: Final = Step(1.5, Action.STALL_LINK, "r2", 4.3)
@@ -302,6 +308,8 @@ CATCH_UPS: Final[Mapping[str, Circumstance]] = {
 
 _CANCEL: Final = (_SLOW_APPLIER, Step(1, Action.KILL, hold_s=8), Step(1.5, Action.CANCEL))
 _READ_ONLY: Final = Step(1, Action.SET_READ_ONLY)
+_RESTART_STOPPED: Final = Step(7, Action.RESTART_STOPPED, "r2", 1)
+"""Its pause is longer than a poll interval: primacy cannot know of a stop that no probe has seen."""
 
 GATES: Final[Mapping[str, Circumstance]] = {
     "downtime": Circumstance((Step(1, Action.DOWNTIME, hold_s=6), Step(2, Action.KILL))),
@@ -343,6 +351,21 @@ GATES: Final[Mapping[str, Circumstance]] = {
     ),
     "the hold outlasts a loss": Circumstance(
         (Step(1, Action.KILL_AHEAD, hold_s=1), Step(85, Action.KILL)), _PAIR, _ASYNC, flaps=False
+    ),
+    "replication stops for passing reasons": Circumstance(
+        (Step(1, Action.APPLIER_TIMEOUT, "r1"), Step(0.3, Action.USE_UP_ATTEMPTS, "r2"))
+    ),
+    "both replicas restart without their threads, and an operator had stopped one": Circumstance(
+        (Step(1, Action.STOP_REPLICATION, "r2"), _RESTART_STOPPED, Step(0.1, Action.RESTART_STOPPED, "r1", 1))
+    ),
+    "a restart erases an error about data": Circumstance((Step(1, Action.APPLIER_ERROR, "r2"), _RESTART_STOPPED)),
+    "replication stops in a pause": Circumstance(
+        (
+            Step(0, Action.PAUSE_CLUSTER, hold_s=9),
+            Step(1, Action.APPLIER_TIMEOUT, "r1"),
+            Step(0, Action.RESTART_STOPPED, "r2", 1),
+        ),
+        option_file=OptionFile.ALL_READ_ONLY,
     ),
 }
 

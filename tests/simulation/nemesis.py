@@ -19,6 +19,7 @@ from tests.simulation.circumstances import Moment
 from tests.simulation.clients import SHORT_S
 from tests.simulation.cluster import Cluster
 from tests.simulation.fleet import Fleet
+from tests.simulation.model.channel import DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
 from tests.simulation.model.data import Data
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Lock, Session
@@ -565,7 +566,29 @@ class Nemesis:
 
     async def stop_replication(self, replica: Server) -> None:
         self._cluster.touched.add(replica)
+        replica.must_stay_stopped = True
         replica.spawn(replica.channel.stop(receiver=True, applier=True))
+
+    async def restart_stopped(self, replica: Server) -> None:
+        """Restart it with `skip_replica_start`."""
+        replica.kill()
+        await self.held()
+        replica.start(skips_replica_start=True)
+
+    async def use_up_attempts(self, replica: Server) -> None:
+        if replica.channel.replicates:
+            replica.spawn(replica.channel.use_up_attempts())
+
+    async def applier_timeout(self, replica: Server) -> None:
+        if replica.channel.replicates:
+            replica.spawn(replica.channel.fail_applier(LOCK_WAIT_TIMEOUT))
+
+    async def applier_error(self, replica: Server) -> None:
+        """End the applier with an error about data, whose cause an operator removes before starting it."""
+        if replica.channel.replicates:
+            self._cluster.touched.add(replica)
+            replica.must_stay_stopped = True
+            replica.spawn(replica.channel.fail_applier(DUPLICATE_KEY))
 
     async def set_read_only(self, primary: Server) -> None:
         """Make the primary read-only by SQL, and forget about it."""

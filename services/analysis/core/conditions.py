@@ -21,7 +21,7 @@ from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
-from services.shared.mysql.extra_transactions import Unknown
+from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -225,6 +225,8 @@ def _proven(claim: Claim, view: ClusterView) -> str:
             return "every replica reaches the positions of its source in time"
         case Claim.CONSISTENT if any(server.allows_anonymous for server in view.in_order()):
             return "no position went backwards; without GTIDs, transactions cannot be compared"
+        case Claim.CONSISTENT if any(isinstance(view.only_on(server), Has) for server in view.in_order()):
+            return "the primary has every transaction that a client saw committed, and no position went backwards"
         case Claim.CONSISTENT:
             return "no server has a transaction that the primary lacks, and no position went backwards"
         case Claim.DURABLE if view.writers[0].group is not None:

@@ -217,6 +217,7 @@ class NoticeKind(enum.Enum):
     UPSTREAM_NOT_ACCEPTED = "an import would not move to a new primary"
     NOT_PROTECTED = "no replica may be promoted"
     ERRANT_TRANSACTIONS = "a server has transactions that its primary lacks"
+    UNACKNOWLEDGED_TRANSACTIONS = "a former primary has transactions that no client saw committed"
     CAN_REJOIN = "a former primary does not replicate"
     DETACHED = "a replica has no source"
     DURABILITY_REDUCED = "commits are not protected as the policy requires, or as before"

@@ -12,18 +12,22 @@ from typing import Final
 import msgspec
 
 from services.analysis.core.memory import Memory
-from services.shared.topology.channel import ACCOUNT_ERRORS, TOO_MANY_CONNECTIONS, ReplicationChannel, ThreadState
+from services.shared.topology.channel import (
+    ACCOUNT_ERRORS,
+    NETWORK_ERRORS,
+    TOO_MANY_CONNECTIONS,
+    ReplicationChannel,
+    ThreadState,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, GroupMemberRole
 
 # Errors of a login that only a running server can cause.
 _REJECTIONS: Final = ACCOUNT_ERRORS | TOO_MANY_CONNECTIONS
-# Error numbers of a failed or lost connection: these, broken packets, and errors of the client library. The number
-# takes precedence over the text, because texts are translated and reworded; without a number, the text is enough.
-CONNECTION_ERRORS: Final = _REJECTIONS | {
-    1158, 1159, 1160, 1161, 2002, 2003, 2004, 2005, 2006, 2012, 2013, 2026, 2055
-}  # fmt: skip
+# The number takes precedence over the text, because texts are translated and reworded; without a number, the text is
+# enough.
+CONNECTION_ERRORS: Final = _REJECTIONS | NETWORK_ERRORS
 _CONNECTION_ERROR_TEXT: Final = re.compile(r"error .*connecting to (master|source)", re.IGNORECASE | re.DOTALL)
 
 # Tolerance for a late heartbeat: scheduling delays of the replica, and the time between two probes.

@@ -183,6 +183,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         key_from_request(note.endpoint, "notes.endpoint")
         _check_time(note.next_try_time.seconds, "notes.next_try_time")
         text_from_request(note.failed_kind, "notes.failed_kind", required=False)
+        text_from_request(note.stop_cause, "notes.stop_cause", required=False)
         _data_from_request(note.acknowledged + note.errant, "notes.errant")
         text_from_request(note.subcluster, "notes.subcluster", required=False)
         if note.role not in _ROLES:

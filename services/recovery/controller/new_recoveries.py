@@ -126,6 +126,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
             successor_server_uuid=snapshot.uuid_of(action.target),
             loss=loss,
             extra=errant,
+            options=RecoveryOptions(only_unacknowledged=action.row is Row.UNACKNOWLEDGED),
         )
     return replace(recovery, expected_version=record.version if record is not None else None)
 

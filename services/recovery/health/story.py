@@ -17,7 +17,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.healing import HEALTHY_FOR, healable_promotions, lost_nothing
+from services.recovery.core.cluster.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
@@ -357,7 +357,10 @@ def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
     """Return the hold after a failover. It needs an operator only if it is all that remains, and does not end soon."""
     ended = [(facts.now - recovery.end_time, recovery) for recovery in facts.history if recovery.end_time]
     healable = healable_promotions(ended, facts.history, facts.policy.block_period)
-    is_whole = all(member.role is Role.REPLICA and member.replicates for member in facts.cluster.others)
+    is_whole = all(
+        is_back(member.record) and (member.role is not Role.REPLICA or member.replicates)
+        for member in facts.cluster.others
+    )
     if not healable:
         return _evidence(cause)._replace(is_optional=not is_whole)
     remaining = facts.policy.block_period - min(age for age, recovery in ended if recovery in healable)

@@ -32,6 +32,7 @@ from services.recovery.core.cluster.record import (
     MemberRecord,
     Pause,
     ServerEffect,
+    StopCause,
 )
 from services.recovery.core.cluster.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
@@ -306,7 +307,7 @@ _primary_from_proto = mapping(
     names=dict.fromkeys(journal_pb2.ClusterRecord.DESCRIPTOR.fields_by_name, ""),
     without=("published_alias", "host", "port", "subclusters", "writes_closed"),
 )[1]
-_OPAQUE: Final = ("failed_kind", "acknowledged", "errant")
+_OPAQUE: Final = ("failed_kind", "acknowledged", "errant", "stop_cause")
 """The fields of a member that consensus stores without knowing their types."""
 _member_to_proto, _member_from_proto = mapping(
     MemberRecord, cluster_pb2.ClusterMember, names=dict.fromkeys(_OPAQUE, ""), without=_OPAQUE
@@ -314,6 +315,7 @@ _member_to_proto, _member_from_proto = mapping(
 _effect_from_proto = mapping(ServerEffect, cluster_pb2.ServerEffect)[1]
 _effect_number = enum_mapping(EffectKind, cluster_pb2.ServerEffect.Kind.DESCRIPTOR)[0]
 _KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
+_STOP_CAUSES: Final = {"": None, **{cause.value: cause for cause in StopCause}}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
 closure_to_proto, _closure_from_proto = mapping(Closure, cluster_pb2.Closure)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
@@ -409,6 +411,7 @@ def member_from_proto(message: cluster_pb2.ClusterMember) -> MemberRecord:
     return _member_from_proto(
         message,
         failed_kind=_KINDS_BY_NAME.get(message.failed_kind),
+        stop_cause=_STOP_CAUSES.get(message.stop_cause, StopCause.LASTING),
         acknowledged=_acknowledged_from_proto(pb.Acknowledged.FromString(acknowledged)) if acknowledged else None,
         errant=_errant_from_proto(pb.ExtraTransactions.FromString(errant)) if errant else None,
     )
@@ -432,16 +435,22 @@ def promotion_to_proto(primary: ClusterRecord, record: JournalRecord | None) -> 
     return promotion
 
 
+def _with_stop_cause(member: MemberRecord) -> cluster_pb2.ClusterMember:
+    message = _member_to_proto(member)
+    message.stop_cause = member.stop_cause.value if member.stop_cause is not None else ""
+    return message
+
+
 def roles_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.ClusterMember]:
     """Return members for clients, without the fields that only the decision needs."""
-    return [_member_to_proto(replace(member, process=0, position="")) for member in members]
+    return [_with_stop_cause(replace(member, process=0, position="")) for member in members]
 
 
 def members_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.ClusterMember]:
     """Return members as messages. A position that is too long becomes unknown, so that the role is still stored."""
     messages = []
     for member in members:
-        message = _member_to_proto(
+        message = _with_stop_cause(
             member if len(member.position) <= _LONGEST_POSITION else replace(member, position="")
         )
         message.failed_kind = member.failed_kind.value if member.failed_kind is not None else ""

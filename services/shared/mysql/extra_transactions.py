@@ -246,3 +246,13 @@ def _parsed(flavor: Flavor, text: str) -> GtidSet | None:
         return parse_gtid_set(flavor, text)
     except GtidFormatError:
         return None
+
+
+def is_within(transactions: GtidSet, recorded: str) -> bool:
+    """Return whether a recorded set has all these transactions; False if it cannot be parsed, as a shortened one."""
+    try:
+        if isinstance(transactions, MariadbGtidSet):
+            return not transactions.subtract(MariadbGtidSet.parse(recorded))
+        return not transactions.subtract(MysqlGtidSet.parse(recorded))
+    except GtidFormatError:
+        return False

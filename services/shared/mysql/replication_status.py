@@ -157,6 +157,7 @@ def _channel(row: Row) -> ReplicationChannel:
         source=InstanceKey.reported(_text(_renamed(row, "Source_Host")), _number(_renamed(row, "Source_Port"))),
         source_uuid=_text(_renamed(row, "Source_UUID")).lower()[:_UUID_LENGTH],
         source_server_id=_number(row.get("Master_Server_Id")) if using_gtid else 0,
+        never_started=_has_never_started(row),
         io_state=_IO_STATES.get(_text(_renamed(row, "Replica_IO_Running")).lower(), ThreadState.UNKNOWN),
         sql_state=_SQL_STATES.get(_text(_renamed(row, "Replica_SQL_Running")).lower(), ThreadState.UNKNOWN),
         io_errno=_number(row.get("Last_IO_Errno")),
@@ -175,6 +176,14 @@ def _channel(row: Row) -> ReplicationChannel:
         received_heartbeat_count=_count(row.get("Slave_received_heartbeats")),
         tls=_text(_renamed(row, "Source_SSL_Allowed")).lower() == "yes",
     )
+
+
+def _has_never_started(row: Row) -> bool:
+    """The server ID of the source is not stored, so it is 0 until the first connection of this process."""
+    threads = (_text(_renamed(row, f"Replica_{thread}_Running")).lower() for thread in ("IO", "SQL"))
+    if any(thread != "no" for thread in threads) or (server_id := _renamed(row, "Source_Server_Id")) is None:
+        return False
+    return not any(map(_number, (server_id, row.get("Last_IO_Errno"), row.get("Last_SQL_Errno"))))
 
 
 def _renamed(row: Row, name: str) -> Any:

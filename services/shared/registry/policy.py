@@ -103,8 +103,10 @@ class Policy:
     detach_lost_replicas: bool = _field(True, "Keep lost replicas from connecting to the former primary.")
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
+    start_stopped_replication: bool = _field(True, "Start replication that has stopped for a passing reason.")
     rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
     rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
+    rebuild_unacknowledged: bool = _field(False, "Do so only if no client saw their errant transactions committed.")
     rebuild_by_hook: bool = _field(False, "Copy with the rebuild hook instead of MySQL's clone plugin.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)

@@ -26,6 +26,10 @@ ACCOUNT_ERRORS: Final = frozenset({
 })  # fmt: skip
 """Errors of a login that last until the account or the channel is changed."""
 TOO_MANY_CONNECTIONS: Final = frozenset({1040, 1203, 1226})
+NETWORK_ERRORS: Final = frozenset({1158, 1159, 1160, 1161, 2002, 2003, 2004, 2005, 2006, 2012, 2013, 2026, 2055})
+"""Errors of a failed or lost connection: broken packets, and errors of the client library."""
+SHORTEST_RETRY_PERIOD: Final = timedelta(minutes=10)
+"""A replica that stops its connection attempts sooner does not outlast a network outage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +167,7 @@ class ReplicationChannel(Value, frozen=True):
     configured_source: InstanceKey | None = None
     """The configured endpoint, if the source is known under a different one."""
     source_server_id: int = 0
+    never_started: bool = False
 
     @property
     def endpoint(self) -> InstanceKey:

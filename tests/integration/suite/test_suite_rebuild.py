@@ -125,7 +125,7 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
         fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=(*options, acknowledges))
         p, by_port = fleet.primary, {server.port: server for server in fleet}
         async with managed(fleet, tmp_path) as suite:
-            await suite.set_policy(rebuild_automatically=True, block_period=timedelta(seconds=1))
+            await suite.set_policy(rebuild_unacknowledged=True, block_period=timedelta(seconds=1))
             assert "never rebuilt" in (await run(suite, f"server rebuild {p.endpoint}")).err
 
             p.kill()
@@ -180,6 +180,7 @@ async def delayed_replica(flavor: Flavor, directory: Path, delay: str) -> AsyncI
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_start_replaces_a_relay_log_that_a_power_cut_has_damaged(flavor: Flavor, tmp_path: Path) -> None:
     async with delayed_replica(flavor, tmp_path, "1s") as (suite, (p, r)):
+        assert (result := await run(suite, f"server replication stop {r.endpoint}")).code == 0, result.err
         await r.shutdown()
         for relay_log in r.data.glob("*relay*.0*"):
             relay_log.unlink()

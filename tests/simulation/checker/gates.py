@@ -25,7 +25,8 @@ _ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: lambda policy: policy.recover_read_only_primary,
     RecoveryKind.RESTARTED_PRIMARY: lambda policy: policy.reopen_restarted_primary,
     RecoveryKind.REJOIN: lambda policy: policy.rejoin_automatically,
-    RecoveryKind.REBUILD: lambda policy: policy.rebuild_automatically,
+    RecoveryKind.REBUILD: lambda policy: policy.rebuild_automatically or policy.rebuild_unacknowledged,
+    RecoveryKind.STOPPED_REPLICA: lambda policy: policy.start_stopped_replication,
 }
 """The automatic recoveries that have a switch in the policy."""
 
@@ -112,6 +113,12 @@ class Gates:
             return ""  # primacy undoes its own fence; the policy and the hold are about what a person has done.
         if recovery.kind in _ENABLED and not any(map(_ENABLED[recovery.kind], truth.orders.policies)):
             return "although the policy has switched that off"
+        if recovery.kind is RecoveryKind.STOPPED_REPLICA and server is not None and server.must_stay_stopped:
+            return "although a person or an error about data has stopped it"
+        is_limited = not any(policy.rebuild_automatically for policy in truth.orders.policies)
+        if recovery.kind is RecoveryKind.REBUILD and server is not None and is_limited:
+            seen = cluster.own_rows(server) & cluster.writes.keys()
+            return f"although only it has {len(seen)} acknowledged writes" if seen else ""
         if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server is not None:
             is_repeated = self._holds(self._reopened_s.get(server, 0.0), began_s, math.inf)
             return "during the hold after the same one" if is_repeated else ""

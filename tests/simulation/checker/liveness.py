@@ -22,6 +22,7 @@ from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster
+from tests.simulation.model.channel import LOCK_WAIT_TIMEOUT
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
 
@@ -328,13 +329,13 @@ class Liveness:
         truth = self._truth
         truth.watch.update(("allowed", member), truth.may_act_on(member))
         is_absent = not member.channel.replicates and all(
-            policy.rejoin_automatically for policy in truth.orders.policies
+            policy.rejoin_automatically and policy.start_stopped_replication for policy in truth.orders.policies
         )
         is_owed = (
             is_absent
             and truth.watch.duration_s(("works", primary)) >= 0
             and not (self._has_rival(cluster) or primary.has_lost_data or cluster.subclusters)
-            and self._can_follow(cluster, member, primary)
+            and (self._can_follow(cluster, member, primary) or self._has_timed_out(cluster, member))
         )
         if is_owed and member.data.channel is None:
             self._absent.add(member)
@@ -346,3 +347,8 @@ class Liveness:
         ):
             evidence = f"{member} does not replicate, although it has nothing that {primary} lacks"
             truth.tally.violate(Violation.NOT_REJOINED, evidence)
+
+    def _has_timed_out(self, cluster: Cluster, replica: Server) -> bool:
+        """Return whether the applier of a replica has ended at a lock, which no session holds any more."""
+        has_ended = replica.channel.sql_errno == LOCK_WAIT_TIMEOUT and not replica.holders()
+        return has_ended and replica not in cluster.touched and self._works(replica) and self._truth.may_act_on(replica)

@@ -55,6 +55,8 @@ class Policy:
     reopen_restarted_primary: bool = True
     rejoin_automatically: bool = True
     rebuild_automatically: bool = False
+    rebuild_unacknowledged: bool = False
+    start_stopped_replication: bool = True
 
     def ignores(self, host: str) -> bool:
         return any(re.search(pattern, host) for pattern in self.promotion_ignore_hosts)

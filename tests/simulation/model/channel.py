@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from services.shared.mysql.errors import MysqlError, StatementFailed
@@ -15,7 +15,8 @@ from tests.simulation.model.session import Account, Session, connect
 if TYPE_CHECKING:
     from tests.simulation.model.server import Server
 
-_CANNOT_CONNECT, _DUPLICATE_KEY, _PARALLEL_INCONSISTENT = 2003, 1062, 1756
+_CANNOT_CONNECT, _PARALLEL_INCONSISTENT = 2003, 1756
+DUPLICATE_KEY, LOCK_WAIT_TIMEOUT = 1062, 1205
 _STOP_CONNECTING_S: Final = 2.0
 """How long a receiver takes to stop while it connects to a silent host."""
 
@@ -48,6 +49,7 @@ class Channel:
         is_new: It has not connected since its source was set.
         contact_s: When the last transaction or heartbeat arrived; None = none has.
         busy_until_s: The applier executes one long statement until then.
+        failure_count: The attempts to connect that have failed in a row.
     """
 
     def __init__(self, server: Server) -> None:
@@ -57,7 +59,7 @@ class Channel:
         self._applier: asyncio.Task[None] | None = None
         self._is_dialling = self._is_committing = False
         self.io_state = self.sql_state = ThreadState.OFF
-        self.io_errno = self.sql_errno = self.heartbeat_count = self.source_server_id = 0
+        self.io_errno = self.sql_errno = self.heartbeat_count = self.source_server_id = self.failure_count = 0
         self.source_uuid = ""
         self.acknowledges = self.has_half = self.is_new = False
         self.received: Position = {}
@@ -121,6 +123,7 @@ class Channel:
 
     def start(self, *, receiver: bool, applier: bool) -> None:
         server = self._server
+        server.must_stay_stopped = False
         if self.is_stopped and not server.release.keeps_relay_log:
             self.discard_relay_log()
             is_current = self.info.using_gtid == "current_pos"
@@ -168,14 +171,24 @@ class Channel:
             self._applier.cancel()
             self.sql_state, self.sql_errno = ThreadState.OFF, _PARALLEL_INCONSISTENT
 
+    async def use_up_attempts(self) -> None:
+        """End the receiver as after an outage of the network that has outlasted a low number of attempts."""
+        self.configure(replace(self.info, retry_count=2))
+        await self.stop(receiver=True, applier=False)
+        self.io_errno, self.failure_count = _CANNOT_CONNECT, 2
+
+    async def fail_applier(self, error: int) -> None:
+        await self.stop(receiver=False, applier=True)
+        self.sql_errno = error
+
     # The receiver.
 
     async def _receive(self) -> None:
-        failure_count = 0
-        while failure_count <= self.info.retry_count:
+        self.failure_count = 0
+        while self.failure_count <= self.info.retry_count:
             session = await self._connect()
             if session is None:
-                failure_count += 1
+                self.failure_count += 1
                 await asyncio.sleep(self.info.retry_s)
                 continue
             self.source_uuid, self.source_server_id = session.server.data.server_uuid, session.server.server_id
@@ -184,7 +197,7 @@ class Channel:
                 if firsts is None:
                     self.io_errno = self._server.release.fatal_error
                     break
-                failure_count = 0
+                self.failure_count = 0
                 await self._stream(session, firsts)
             finally:
                 session.close()
@@ -347,7 +360,7 @@ class Channel:
             return 0
         is_filtered = server.has_filter and is_report(transaction.row)
         if transaction.row in data.rows and not is_filtered:
-            return _DUPLICATE_KEY
+            return DUPLICATE_KEY
 
         def logged() -> Transaction:
             data.applying = transaction

@@ -114,6 +114,15 @@ def _static(server: Server) -> Row:
     return {**row, "server_uuid": server.data.server_uuid, "purged": str(Gtids(server.data.purged))}
 
 
+def _io_error(server: Server) -> str:
+    channel, info = server.channel, server.channel.info
+    if channel.io_errno == server.release.fatal_error:
+        return "Got fatal error from source when reading data from binary log"
+    if server.release.mariadb:
+        return f"error connecting to master - retry-time: {info.retry_s:.0f}  maximum-retries: {info.retry_count}"
+    return f"Error connecting to source. This was attempt {channel.failure_count}/{info.retry_count}"
+
+
 def _replication(server: Server) -> Rows:
     channel, info, relay_log = server.channel, server.data.channel, server.data.relay_log
     if info is None:
@@ -132,7 +141,7 @@ def _replication(server: Server) -> Rows:
         "Replica_IO_Running": _THREAD_STATES[channel.io_state],
         "Replica_SQL_Running": _THREAD_STATES[channel.sql_state],
         "Last_IO_Errno": channel.io_errno,
-        "Last_IO_Error": f"error {channel.io_errno}" if channel.io_errno else "",
+        "Last_IO_Error": _io_error(server) if channel.io_errno else "",
         "Last_SQL_Errno": channel.sql_errno,
         "Last_SQL_Error": f"error {channel.sql_errno}" if channel.sql_errno else "",
         "Seconds_Behind_Source": int(behind_s) if has_lag else None,
@@ -146,7 +155,8 @@ def _replication(server: Server) -> Rows:
     }
     if not server.release.mariadb:
         gtids = {"Auto_Position": 1, "Retrieved_Gtid_Set": str(server.data.retrieved)}
-        return [{**row, **gtids, "Channel_Name": info.name, "Source_UUID": channel.source_uuid}]
+        source = {"Source_UUID": channel.source_uuid, "Source_Server_Id": channel.source_server_id}
+        return [{**row, **gtids, **source, "Channel_Name": info.name}]
     return [
         {
             **row,

@@ -97,6 +97,7 @@ class Server:
         domain: MariaDB's `gtid_domain_id`.
         has_lost_data: A fault has taken transactions from it.
         is_gone: A fault that never ends has hit it, and nothing starts it again.
+        must_stay_stopped: A person or an error about data has stopped its replication, which has not started since.
         stopped_process_id: The last process whose end its agent has confirmed in a fence.
         stalled: Why its disk completes no write; None = it does.
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
@@ -133,6 +134,7 @@ class Server:
     is_shutting_down: bool = False
     has_lost_data: bool = False
     is_gone: bool = False
+    must_stay_stopped: bool = False
     stopped_process_id: int = 0
     wake_up_s: float = 0.0
     stalled: WaitCause | None = None
@@ -178,8 +180,8 @@ class Server:
 
     # The process.
 
-    def start(self) -> None:
-        """Start a process, which starts the threads of a stored channel; no effect if one is running."""
+    def start(self, *, skips_replica_start: bool = False) -> None:
+        """Start a process, which by default starts the threads of a stored channel; no effect if one is running."""
         if self.running or self.is_gone:
             return
         self.variables = replace(self.option_file, wait_point=self.option_file.wait_point or self.release.wait_point)
@@ -192,7 +194,7 @@ class Server:
         self.acknowledged, self.channel = {}, Channel(self)
         self.check_replica_count()
         self.data.recover()
-        if self.data.channel is not None:
+        if self.data.channel is not None and not skips_replica_start:
             self.channel.start(receiver=True, applier=True)
         self.world.changed()
 

@@ -258,7 +258,8 @@ def test_what_is_found_of_a_cluster(instances: tuple[Instance, ...], wanted: Map
 
 def test_every_kind_has_a_check_and_a_case() -> None:
     raised = {kind for case in CASES for kind in case.values[1]}  # type: ignore[union-attr]
-    assert raised == set(A) - {A.OBSERVERS_DISAGREE, A.TRANSACTIONS_LOST, A.CAN_REJOIN, A.UPSTREAM_NOT_RUNNING}
+    of_recoveries = {A.TRANSACTIONS_LOST, A.UNACKNOWLEDGED_TRANSACTIONS, A.CAN_REJOIN}
+    assert raised == set(A) - {A.OBSERVERS_DISAGREE, A.UPSTREAM_NOT_RUNNING, *of_recoveries}
 
 
 def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
@@ -543,6 +544,24 @@ def test_lost_transactions_are_told_until_somebody_deals_with_them(
     context = replace(AROUND, recoveries=recoveries)
     told = notices(SUCCESSOR, R1, *([former] if former else []), context=context)
     assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ([lost] if lost else [])
+
+
+@pytest.mark.parametrize(
+    ("fences", "kind"),
+    [
+        ([ended(Consequences.FENCED, 1, harmless=LOST)], A.UNACKNOWLEDGED_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=LOST, acknowledged=True)], A.UNACKNOWLEDGED_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=HARMLESS, acknowledged=True)], A.ERRANT_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=LOST), REJOINED], A.ERRANT_TRANSACTIONS),
+        ([], A.ERRANT_TRANSACTIONS),
+    ],
+)
+def test_only_a_proof_for_all_its_transactions_makes_them_unacknowledged(
+    fences: list[EndedRecovery], kind: NoticeKind
+) -> None:
+    context = replace(AROUND, recoveries=[ended(acknowledged=True), *fences])
+    raised = notices(SUCCESSOR, R1, replace(BACK, role=Role.DIVERGED), context=context)
+    assert [(notice.kind, notice.gtid_set) for notice in raised] == [(kind, LOST)]
 
 
 def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None:

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "e4ec00dfc45fb3b8dc540bd2b20fda4e"
+DIGEST = "fabcd7df027462e79d581b0e26061021"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -15,6 +15,7 @@ from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
 from services.recovery.core.cluster.record import Closure, ClusterRecord, MemberRecord, Pause, ReplacedPrimary
 from services.recovery.core.model.finding import BlockerKind, Finding
+from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
@@ -442,6 +443,8 @@ DEAD_REPLICA = Finding(CLUSTER, "shop", A.key, "DEAD_INTERMEDIATE", "DeadInterme
 SWITCHED = replace(record_of(UP, A, B), former=(ReplacedPrimary(A.key, A.server_uuid, 1),))
 WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
 COPIES = {"rebuild_automatically": True}
+UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
+TIMED_OUT = replica("a", sql_state=ThreadState.OFF, sql_errno=1205, **ON)
 BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
     "member of a group is writable": (
         (in_group(UP, GroupMemberRole.PRIMARY), in_group(BY_HAND, GroupMemberRole.PRIMARY)), {"role": Role.DEPOSED},
@@ -497,6 +500,18 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.REPORTED, {}),
     "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.CANNOT_REJOIN, RecoveryKind.REBUILD),
     "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.REBUILD, RecoveryKind.REBUILD),
+    "diverged by what no client saw": (
+        (UP, BRANCHED), {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.UNACKNOWLEDGED, RecoveryKind.REBUILD,
+    ),
+    "the same, by default": ((UP, BRANCHED), {"record": UNSEEN}, Row.NEEDS_REBUILD, {}),
+    "the same, with a later write": (
+        (UP, replace(BRANCHED, executed_gtid_set=f"{gtids(100)},{A.server_uuid}:1-6")),
+        {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.NEEDS_REBUILD, {},
+    ),
+    "diverged without a proof": (
+        (UP, BRANCHED), {"role": Role.DIVERGED, "rebuild_unacknowledged": True}, Row.NEEDS_REBUILD, {},
+    ),
+    "its applier has timed out": ((UP, TIMED_OUT), {}, Row.STOPPED, RecoveryKind.STOPPED_REPLICA),
     "forked, and attached": (
         (UP, A), {"record": recorded(Role.DIVERGED, a={"forked": True}), **COPIES}, Row.NEEDS_BACKUP, {},
     ),
@@ -526,6 +541,14 @@ def test_row_leads_to_a_procedure_or_to_notes(
     decision = decided(*servers, **more)
     assert row in decision.rows
     assert (decision.procedure.kind if decision.procedure else roles(decision)) == expected
+
+
+def test_stopped_replica_waits_for_its_source_the_policy_and_the_end_of_a_pause() -> None:
+    paused = replace(record_of(UP, A), pause=Pause("ada", "test", None))
+    assert not decided(UP, TIMED_OUT, record=paused).procedure
+    assert not decided(UP, TIMED_OUT, start_stopped_replication=False).procedure
+    assert not decided(DEAD, TIMED_OUT).procedure
+    assert not decided(UP, replace(TIMED_OUT, errant_gtid_set=f"{A.server_uuid}:1")).procedure
 
 
 def test_every_row_is_matched_by_a_case() -> None:

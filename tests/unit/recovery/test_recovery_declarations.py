@@ -7,12 +7,14 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.controller.healing import healthy_since
 from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
 from services.recovery.core.cluster.healing import healed_promotions
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.channel import ThreadState
@@ -164,6 +166,19 @@ UNKNOWN = Loss(LossState.UNKNOWN)
 def test_block_ends_early(records: list[JournalRecord], role: Role, healthy_s: int, lifted: int) -> None:
     since = NOW - timedelta(seconds=healthy_s)
     assert len(healed_promotions(record(a=role), records, since, timedelta(hours=1), NOW)) == lifted
+
+
+@pytest.mark.parametrize(
+    ("kind", "server", "is_healthy"),
+    [(Condition.TYPE_MONITORED, A, True), (Condition.TYPE_CONSISTENT, A, False), (Condition.TYPE_MONITORED, B, False)],
+)
+def test_only_the_absence_of_a_member_with_an_unacknowledged_surplus_is_excused(
+    kind: Condition.Type.ValueType, server: Instance, is_healthy: bool
+) -> None:
+    errant = ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1")
+    cluster = replace(record(), members=(MemberRecord(A.server_uuid, A.key, Role.COPYING, errant=errant),))
+    problem = Condition(type=kind, status=Condition.STATUS_FALSE, instance=str(server.key))
+    assert (healthy_since(cluster, [problem]) is not None) is is_healthy
 
 
 def test_former_primary_that_allows_anonymous_transactions_counts_as_not_compared() -> None:

@@ -153,9 +153,23 @@ SCENARIOS = [
         recovery_of(RecoveryKind.STANDBY, failed=key("b"), successor=key("a")),
         [primary(reading=READ), live("a"), replace(live("b"), channels=(WITH_HEARTBEAT,))],
     ),
+    (
+        recovery_of(RecoveryKind.STOPPED_REPLICA, failed=key("a"), successor=P),
+        [primary(reading=READ), live("a", sql_state=ThreadState.OFF, sql_errno=1205)],
+    ),
     (recovery_of(RecoveryKind.RECONNECT), [primary(), live("a")]),
     (change_of(live("a"), StopReplica()), [primary(reading=READ), live("a")]),
 ]
+
+
+def test_rebuild_for_unacknowledged_transactions_keeps_a_server_that_has_others() -> None:
+    options = RecoveryOptions(only_unacknowledged=True)
+    ended = run(
+        fleet_of(primary(reading=READ), PROMOTED),
+        recovery_of(RecoveryKind.REBUILD, successor=key("a"), options=options),
+    )
+    assert "clients may have seen" in ended.error
+    assert ended.last_step(StepKind.COPY) is None
 
 
 def test_every_procedure_has_a_scenario() -> None:

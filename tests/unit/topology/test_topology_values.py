@@ -266,6 +266,7 @@ FULL = Instance(
             applied_age=timedelta(seconds=9),
             between_transactions=True,
             source_server_id=7,
+            never_started=True,
             configured_source=InstanceKey("db-vip", 3306),
         ),
     ),

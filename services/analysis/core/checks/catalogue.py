@@ -57,6 +57,9 @@ _CHECKED: Final[Mapping[NoticeKind, Problem]] = {
     _N.ERRANT_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.CONSISTENT, check=losses.errant_transactions, judge=servers.errant_unknown
     ).breaks("it is not promoted, and may be unable to replicate from another"),
+    _N.UNACKNOWLEDGED_TRANSACTIONS: replace(
+        _WARNING, contradicts=Claim.REPLICATING, check=losses.unacknowledged_transactions
+    ).breaks("it is not promoted, and acknowledges no commit"),
     _N.CAN_REJOIN: replace(_BEHIND, check=outages.can_rejoin),
     _N.DETACHED: replace(_BEHIND, check=outages.detached),
     _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).slows(

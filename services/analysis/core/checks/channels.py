@@ -18,14 +18,12 @@ from services.analysis.core.checks.variables import (
     set_variable,
 )
 from services.shared.mysql.inspection import VARIABLES
-from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, ThreadState
+from services.shared.topology.channel import SHORTEST_RETRY_PERIOD, ReplicationChannel, ReplicationFilters, ThreadState
 from services.shared.topology.sources import SLOWEST_HEARTBEAT, SLOWEST_RETRY, slow_heartbeat, slow_retry
 
 _HEARTBEAT_S: Final = 1
 _RETRY_S: Final = 1
 _ATTEMPTS: Final = 86_400
-SHORTEST_RETRY_PERIOD: Final = timedelta(minutes=10)
-"""A replica that stops its connection attempts sooner does not recover from a network outage by itself."""
 
 InWords = Callable[[ReplicationChannel], str]
 
@@ -194,7 +192,7 @@ CHANNEL_RULES: Final = (
     Problem(
         "connect-retry-count",
         Impact.SLOWS,
-        f"after an outage of less than {SHORTEST_RETRY_PERIOD.total_seconds():g} s an operator must start it again",
+        f"after an outage of less than {SHORTEST_RETRY_PERIOD.total_seconds():g} s it must be started again",
         _each_channel(_stops_waiting, _no_settings_read),
     ),
     Problem(

@@ -3,7 +3,7 @@
 Transactions are lost if a former primary had them and clients may rely on them. They are computed from the journal of
 recoveries and the current GTID sets of the servers, so every node reports the same, even after a restart. The report
 ends when the current primary has them, an operator rejoins or rebuilds the former primary, or the recovery is
-acknowledged.
+acknowledged. Transactions that no client saw committed are no loss and no risk: they only keep their server detached.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
-from services.shared.mysql.extra_transactions import Has, Unknown, written_as_replica
+from services.shared.mysql.extra_transactions import Has, Unknown, is_within, written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -138,18 +138,39 @@ def _shown(text: str) -> str:
     return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}…"
 
 
+def unacknowledged_transactions(view: ClusterView) -> Iterator[Seen]:
+    """Yield each detached former primary of whose errant transactions a fence has proven that no client saw any."""
+    proven: dict[str, str] = {}
+    for recovery in view.context.recoveries:
+        if recovery.consequences is Consequences.REJOINED or recovery.lost:
+            proven.pop(recovery.failed_server_uuid, None)
+        elif recovery.consequences is Consequences.REPLACED or recovery.harmless:
+            proven[recovery.failed_server_uuid] = recovery.harmless
+    for server in view.in_order():
+        harmless = proven.get(server.server_uuid)
+        if not harmless or server.takes_writes or server.setback is not None:
+            continue
+        if isinstance(extra := view.only_on(server), Has) and is_within(extra.transactions, harmless):
+            text = f"it needs a rebuild, because it has {_counted(extra.transactions)} that no client saw committed"
+            yield Seen(server.key, text, gtid_set=str(extra.transactions))
+
+
+def _counted(transactions: GtidSet) -> str:
+    return "1 transaction" if (count := transactions.count()) == 1 else f"{count} transactions"
+
+
 def errant_transactions(view: ClusterView) -> Iterator[Seen]:
-    """Yield each server with errant transactions, which its sources or the primary lack; lost ones are left out."""
-    with_losses = {loss.instance for loss in lost_transactions(view)}
+    """Yield each server with errant transactions, which its sources or the primary lack, unless they are classified."""
+    reported = {seen.instance for check in (lost_transactions, unacknowledged_transactions) for seen in check(view)}
     for instance in view.in_order():
         extra = view.only_on(instance)
         errant = str(extra.transactions) if isinstance(extra, Has) else ""
         errant = errant or (_errant_by_lineage(instance, view) if instance.errant_gtid_set else "")
         if not errant and instance.key in view.context.progress:
             errant = view.context.progress[instance.key].extra
-        if errant and instance.key not in with_losses:
+        if errant and instance.key not in reported:
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", gtid_set=errant)
-        elif not errant and instance.key not in with_losses and (newest := _overtaken_write(instance, view)):
+        elif not errant and instance.key not in reported and (newest := _overtaken_write(instance, view)):
             reset = by_hand(
                 "stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
             )

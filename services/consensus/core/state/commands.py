@@ -215,6 +215,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     subcluster: str = ""
     owes_writes: bool = False
     forked: bool = False
+    stop_cause: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -200,6 +200,7 @@ const KINDS = {
   rebuild: 'Rebuild',
   former_primary: 'Former primary made read-only',
   restarted_primary: 'Restarted primary made writable',
+  stopped_replica: 'Replication started again',
   read_only_primary: 'Primary made writable',
   dead_intermediate: 'Replicas moved from a dead source',
   dead_group_member: 'Replicas moved from a dead group member',

@@ -412,6 +412,7 @@ AUTHORS: Final[Mapping[str, Callable[[Problem, Instance, DecisionInput], Advice]
     "all-intermediate-replicas-not-replicating": _of_stopped_replicas,
     "replica-stranded": _of_stranded,
     "can-rejoin": _of_stranded,
+    "unacknowledged-transactions": _of_stranded,
     "detached": _of_detached,
     "replica-lags": _of_lag,
     "replica-unfit": _of_unfit,

@@ -10,12 +10,14 @@ from services.recovery.core.cluster.classify import State, lost_of_record, new_s
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
+from services.recovery.core.cluster.record import StopCause
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import awaited_servers
+from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.replicate_from import why_out_of_order
-from services.shared.mysql.extra_transactions import Same, Unknown
+from services.shared.mysql.extra_transactions import Same, Unknown, compare
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.role import REPLACED, Role
@@ -260,6 +262,39 @@ def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
     """Its policy has `rejoin_automatically` and `rebuild_automatically`, and no restart of the primary is in doubt."""
     policy = known.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_automatically and not known.primary.has_restarted
+
+
+def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:
+    """It takes no writes, and its fence has proven that no client saw any of its errant transactions committed."""
+    reading, primary = member.reading, known.primary.reading
+    if not member.record.has_unacknowledged_surplus or member.takes_writes or reading is None or primary is None:
+        return False
+    return is_unacknowledged_surplus(compare(known.situation(member.key).as_writer(reading), primary), member.record)
+
+
+def may_discard_those(member: Member, known: DecisionInput) -> bool:
+    """Its policy has `rejoin_automatically` and `rebuild_unacknowledged`, and no restart of the primary is in doubt."""
+    policy = known.policy_of(member.key)
+    return policy.rejoin_automatically and policy.rebuild_unacknowledged and not known.primary.has_restarted
+
+
+def has_passing_stop(member: Member, _: DecisionInput) -> bool:
+    """A restart, a lock or the last connection attempt has stopped its replication, and no operator has."""
+    return member.record.stop_cause in (StopCause.RESTART, StopCause.PASSING_ERROR)
+
+
+def may_be_started(member: Member, known: DecisionInput) -> bool:
+    """Its policy has `start_stopped_replication`."""
+    return known.policy_of(member.key).start_stopped_replication
+
+
+def can_resume(member: Member, known: DecisionInput) -> bool:
+    """Its source responds, and is the primary or a `replica`; neither has errant transactions, or was set back."""
+    source = known.cluster.member_at(member.sources[0]) if member.sources else None
+    if source is None or source.role not in (Role.PRIMARY, Role.REPLICA) or known.primary.has_restarted:
+        return False
+    readings = member.reading, source.reading
+    return all(reading is not None and not (reading.errant_gtid_set or reading.setback) for reading in readings)
 
 
 # The primary.

@@ -136,8 +136,10 @@ REPAIRS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.CANNOT_REJOIN, FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild),
     Rule(Row.REJOIN, FENCED + LEFT, RESPONDS, [it.may_rejoin], do.rejoin),
     Rule(Row.AWAITED, REPLICA, RESPONDS, [it.is_awaited, it.may_rejoin, it.can_rejoin_now], do.rejoin),
+    Rule(Row.STOPPED, REPLICA, SAME, [it.has_passing_stop, it.may_be_started, it.can_resume], do.start_replication),
     Rule(Row.NEEDS_BACKUP, DIVERGED, RESPONDS, [it.is_read_only, it.is_forked], do.advise_backup),
     Rule(Row.REBUILD, UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
+    Rule(Row.UNACKNOWLEDGED, UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those], do.rebuild),
     Rule(Row.NEEDS_REBUILD, UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
     Rule(Row.REINSTALLED, REPLACED, OTHER_SERVER, [it.was_primary, it.is_reinstalled], do.advise_rebuild),
 )

@@ -85,8 +85,10 @@ class Row(enum.Enum):
     CANNOT_REJOIN = enum.auto()
     REJOIN = enum.auto()
     AWAITED = enum.auto()
+    STOPPED = enum.auto()
     NEEDS_BACKUP = enum.auto()
     REBUILD = enum.auto()
+    UNACKNOWLEDGED = enum.auto()
     NEEDS_REBUILD = enum.auto()
     REINSTALLED = enum.auto()
     DRIFT = enum.auto()
@@ -104,6 +106,7 @@ _CODES: Final = {
     RecoveryKind.RECONCILE: "DurabilityReduced",
     RecoveryKind.UPSTREAM: "UpstreamNotRunning",
     RecoveryKind.STANDBY: "StandbyMisplaced",
+    RecoveryKind.STOPPED_REPLICA: "ReplicaStopped",
 }
 _CODE_OF_RIVALS: Final = "SeveralPrimaries"
 

@@ -113,8 +113,40 @@ without effect, so that a finding that lasts for a day does not fill the journal
 """
 
 
+FIRST_START_PAUSE: Final = timedelta(seconds=5)
+"""Pause after an automatic start of a stopped replica. It doubles with each one in `START_PERIOD`."""
+MOST_STARTS, START_PERIOD = 5, timedelta(hours=1)
+
+
 def throttle(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed if IO threads of this server or its replicas were restarted recently, during the same failure."""
+    """Closed if the same replication threads were started recently."""
+    is_start = finding.recovery is RecoveryKind.STOPPED_REPLICA
+    return _after_starts(finding, context) if is_start else _after_connection_tests(finding, context)
+
+
+def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
+    """Every start counts until it is acknowledged, also one that has succeeded: it has not lasted."""
+    starts = (
+        record
+        for record in context.records
+        if (record.recovery.kind, record.recovery.failed) == (RecoveryKind.STOPPED_REPLICA, finding.instance)
+        if record.acknowledgement is None
+    )
+    times = sorted(start.close_time for start in starts if start.close_time)
+    if not (times := [time for time in times if context.now - time < START_PERIOD]):
+        return None
+    is_used_up = len(times) >= MOST_STARTS
+    until = times[-MOST_STARTS] + START_PERIOD if is_used_up else times[-1] + FIRST_START_PAUSE * 2 ** (len(times) - 1)
+    if context.now >= until:
+        return None
+    count = "once" if len(times) == 1 else f"{len(times)} times"
+    reason = f"its replication was started {count} within {value_text(START_PERIOD)}, and has stopped again"
+    start = by_hand("remove the cause").then(advised.start_replication(finding.instance))
+    return Closed(BlockerKind.ANTI_FLAPPING, reason, start | Advice.of(WaitUntil("the next start", until)), until)
+
+
+def _after_connection_tests(finding: Finding, context: GateContext) -> Closed | None:
+    """IO threads of this server or its replicas count if they were restarted during the same failure."""
     if finding.connection_test_time is None:
         return None
     times = [

@@ -15,6 +15,7 @@ from services.recovery.core.cluster.conditions import rejoin_of
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.stops import stop_cause
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.role import Role
 
@@ -34,15 +35,17 @@ _REASONS: Final = {
 
 
 def confirm(member: Member) -> MemberRecord:
-    """Record its process: of the primary with its position, of any other member only if it is read-only."""
+    """Record its process: of the primary with its position, of others if read-only, with why replication is stopped."""
     reading = member.reading
     assert reading is not None
     if member.role is Role.PRIMARY:
         # A server that reports no process is confirmed in every decision, which must not write the log each time.
         position = reading.executed_gtid_set if reading.process else ""
         return replace(member.record, process=reading.process, position=position, owes_writes=False)
-    process = reading.process if reading.read_only else 0
-    return member.record if process == member.record.process else replace(member.record, process=process)
+    record, process = member.record, reading.process if reading.read_only else 0
+    cause = stop_cause(record, reading)
+    is_unchanged = (process, cause) == (record.process, record.stop_cause)
+    return record if is_unchanged else replace(record, process=process, stop_cause=cause)
 
 
 def confirm_as_replica(member: Member) -> MemberRecord:
@@ -120,6 +123,15 @@ def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
 def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     """Fence it and compare it with the primary; attach it if it has nothing more."""
     yield rejoin_of(row, member, known)
+
+
+def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Start its stopped threads."""
+    assert member.reading is not None
+    channel = member.reading.channels[0]
+    error = channel.sql_errno or channel.io_errno
+    reason = f"its replication has stopped with error {error}" if error else "it has restarted without its replication"
+    yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
 
 
 def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:

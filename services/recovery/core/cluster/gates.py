@@ -66,6 +66,8 @@ def _request_for(finding: Finding) -> Request | None:
             return advised.rejoin(finding.instance)
         case RecoveryKind.REBUILD:
             return advised.rebuild(finding.instance)
+        case RecoveryKind.STOPPED_REPLICA:
+            return advised.start_replication(finding.instance)
         case _:
             return None
 
@@ -143,7 +145,7 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {code_for(finding.orchestrator_code)}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
     Gate("observers", observers, seen_by, is_bypassed=True),
-    Gate("throttle", throttle, "no IO thread was restarted there recently"),
+    Gate("throttle", throttle, "no replication thread was started there recently"),
     Gate("flapping", flapping, "no promotion within the block period", is_bypassed=True),
     Gate("repetition", repetition, "not repeated within the block period", is_bypassed=True),
     Gate("brake", brake, lambda _, context: f"fewer than {context.brake}", is_bypassed=True),

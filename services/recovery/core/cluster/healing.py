@@ -2,6 +2,9 @@
 
 The block prevents a cascade of failovers, each with fewer servers and less data. There is no cascade if nothing was
 lost and the cluster is whole again. primacy then acknowledges the promotion, as an operator would.
+
+A former primary counts as back while it waits for a copy, or gets one, only because of transactions that no client saw
+committed. That can take hours, and says nothing about the cause of the failure.
 """
 
 from __future__ import annotations
@@ -10,11 +13,11 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.loss import with_actual_loss
+from services.recovery.core.safety.loss import has_lost_only_unacknowledged, with_actual_loss
 from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)
@@ -23,10 +26,14 @@ MOST_PER_HOUR: Final = 3
 HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
 
 
+def is_back(member: MemberRecord) -> bool:
+    return member.role in (Role.PRIMARY, Role.REPLICA) or member.has_unacknowledged_surplus
+
+
 def healed_promotions(
     cluster: ClusterRecord,
     records: Sequence[JournalRecord],
-    healthy_since: datetime | None,
+    since: datetime | None,
     block_period: timedelta,
     now: datetime,
 ) -> list[Recovery]:
@@ -34,12 +41,12 @@ def healed_promotions(
 
     Args:
         records: The records of the cluster in the journal.
-        healthy_since: Since when all conditions that analysis reports have been true; None = they are not.
+        since: Since when analysis has reported no problem but the absence of such a member; None = it reports one.
     """
     ended = [(now - record.close_time, record.recovery) for record in records if record.close_time is not None]
-    is_whole = all(member.role in (Role.PRIMARY, Role.REPLICA) for member in cluster.members)
+    is_whole = all(map(is_back, cluster.members))
     is_settled = all(age >= HEALTHY_FOR for age, recovery in ended if _has_promoted(recovery))
-    if not is_whole or not is_settled or healthy_since is None or now - healthy_since < HEALTHY_FOR:
+    if not is_whole or not is_settled or since is None or now - since < HEALTHY_FOR:
         return []
     history = [record.recovery for record in sorted(records, key=lambda record: record.register_time or now)]
     return healable_promotions(ended, history, block_period)
@@ -66,9 +73,13 @@ def _has_promoted(recovery: Recovery) -> bool:
 
 
 def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
-    """Return whether that is proven, or no loss is known and the old primary has rejoined with all its data."""
-    loss = with_actual_loss(promotion, history).loss
-    if loss is None or loss.state is LossState.PROVEN_NONE:
+    """Return whether that is proven, or the old primary has returned, and has no acknowledged transaction more."""
+    corrected = with_actual_loss(promotion, history)
+    if (
+        (loss := corrected.loss) is None
+        or loss.state is LossState.PROVEN_NONE
+        or has_lost_only_unacknowledged(corrected)
+    ):
         return loss is not None
     later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.promoted)
     returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)

@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from services.recovery.core.cluster.classify import is_forked
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
@@ -148,11 +148,15 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
             yield from _owed_after_rollback(record, run)
     elif recovery.kind.attaches and recovery.state.promoted:
         forked = subject.forked and not run.is_done(StepKind.COMPARE)
-        yield replace(subject, role=Role.REPLICA, process=server.process, forked=forked)
+        yield replace(subject, role=Role.REPLICA, process=server.process, forked=forked, stop_cause=None)
     elif recovery.change is not None:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
-            yield replace(subject, role=Role.REPLICA)
+            subject = replace(subject, role=Role.REPLICA)
+        if is_moved and recovery.change.kind is ChangeKind.STOP_REPLICATION:  # It may restart before its next probe.
+            subject = replace(subject, stop_cause=StopCause.LASTING)
+        if subject != _member(record, server) and record.member(subject.server_uuid) is not None:
+            yield subject
     elif (
         run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
     ):

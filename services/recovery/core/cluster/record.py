@@ -15,6 +15,17 @@ from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 
+class StopCause(enum.Enum):
+    """Why the replication of a member has stopped. A restart erases the evidence, so the record keeps the cause."""
+
+    RESTART = "restart"
+    """It was running until a restart, which has not started it."""
+    PASSING_ERROR = "passing_error"
+    """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
+    LASTING = "lasting"
+    """An operator has stopped it, it has another error, or the cause is not known."""
+
+
 @dataclass(frozen=True, slots=True)
 class MemberRecord:
     """A server in the record of a cluster, identified by its UUID.
@@ -33,6 +44,7 @@ class MemberRecord:
         owes_writes: Of the primary: an operator has opened the cluster, or a recovery has blocked its writes and has
             neither replaced it nor rolled back.
         forked: Its GTIDs may name other rows than on other members, so no comparison of GTIDs counts for it.
+        stop_cause: None = its replication was running when it was last read.
     """
 
     server_uuid: str
@@ -48,6 +60,13 @@ class MemberRecord:
     subcluster: str = ""
     owes_writes: bool = False
     forked: bool = False
+    stop_cause: StopCause | None = None
+
+    @property
+    def has_unacknowledged_surplus(self) -> bool:
+        """Whether it has diverged only by transactions that no client saw committed, as of its last fence."""
+        is_proven = self.errant is not None and self.errant.harmless and bool(self.errant.never_acknowledged)
+        return is_proven and self.role in (Role.DIVERGED, Role.COPYING) and not self.forked
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

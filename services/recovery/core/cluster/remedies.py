@@ -104,9 +104,18 @@ def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
         return f"{server.key} has returned without the data that it had as the primary", advice
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", advice
+    if server.record.has_unacknowledged_surplus:
+        return f"{server.key} has transactions that no client saw committed", advice | _of_later_rebuilds(known, server)
     if server.instance is not None and server.instance.allows_anonymous:
         return f"{server.key} may have transactions that the primary lacks", advice
     return f"the data of {server.key} differs from that of the primary", advice
+
+
+def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
+    policy = known.policy_of(server.key)
+    if policy.rebuild_unacknowledged or not policy.rejoin_automatically:
+        return NO_ADVICE
+    return Advice.of(rehearsed.policy_change(known, rebuild_unacknowledged=True).that("makes such rebuilds automatic"))
 
 
 def of_fork(known: DecisionInput, server: Member) -> tuple[str, Advice]:

@@ -41,6 +41,7 @@ from services.recovery.core.procedures.reopen import reopen
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects, SideEffectSchedule
 from services.recovery.core.procedures.standby import move_for_standby
+from services.recovery.core.procedures.stopped_replica import start_stopped_replica
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.procedures.upstream import reconcile_upstreams
 from services.recovery.core.safety.closed_writes import why_closed
@@ -70,6 +71,7 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.RECONCILE: reconcile,
     RecoveryKind.UPSTREAM: reconcile_upstreams,
     RecoveryKind.STANDBY: move_for_standby,
+    RecoveryKind.STOPPED_REPLICA: start_stopped_replica,
     RecoveryKind.RECONNECT: reconnect,
     RecoveryKind.TOPOLOGY_CHANGE: change_topology,
 }
@@ -77,6 +79,7 @@ _CANCELLABLE: Final = (
     reconcile,
     reconcile_upstreams,
     move_for_standby,
+    start_stopped_replica,
     failover,
     switchover,
     rejoin,

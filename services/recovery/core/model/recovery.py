@@ -108,6 +108,7 @@ class RecoveryOptions:
     wait_for_writes: timedelta | None = None
     force: bool = False
     kill_long_writes: bool = False
+    only_unacknowledged: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -175,6 +175,7 @@ class RecoveryKind(enum.Enum):
     RECONCILE = "reconcile"
     UPSTREAM = "upstream"
     STANDBY = "standby"
+    STOPPED_REPLICA = "stopped_replica"
     READ_ONLY_PRIMARY = "read_only_primary"
     RESTARTED_PRIMARY = "restarted_primary"
     REJOIN = "rejoin"
@@ -198,7 +199,12 @@ class RecoveryKind(enum.Enum):
     @property
     def reconciles(self) -> bool:
         """Whether it gives servers their desired state; it is safe to cancel at any step."""
-        return self in (RecoveryKind.RECONCILE, RecoveryKind.UPSTREAM, RecoveryKind.STANDBY)
+        return self in (
+            RecoveryKind.RECONCILE,
+            RecoveryKind.UPSTREAM,
+            RecoveryKind.STANDBY,
+            RecoveryKind.STOPPED_REPLICA,
+        )
 
     @property
     def concerns_replicas(self) -> bool:
@@ -208,6 +214,7 @@ class RecoveryKind(enum.Enum):
             RecoveryKind.RECONCILE,
             RecoveryKind.UPSTREAM,
             RecoveryKind.STANDBY,
+            RecoveryKind.STOPPED_REPLICA,
             RecoveryKind.REJOIN,
             RecoveryKind.REBUILD,
             RecoveryKind.TOPOLOGY_CHANGE,

@@ -16,6 +16,7 @@ from services.recovery.core.procedures.rejoin import plan_rejoin
 from services.recovery.core.procedures.relocate import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.procedures.reopen import plan_writable
 from services.recovery.core.procedures.standby import plan_standby_move
+from services.recovery.core.procedures.stopped_replica import plan_stopped_replica
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.procedures.upstream import plan_upstreams
 
@@ -27,6 +28,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.RECONCILE: plan_reconcile,
     RecoveryKind.UPSTREAM: plan_upstreams,
     RecoveryKind.STANDBY: plan_standby_move,
+    RecoveryKind.STOPPED_REPLICA: plan_stopped_replica,
     RecoveryKind.READ_ONLY_PRIMARY: plan_writable,
     RecoveryKind.RESTARTED_PRIMARY: plan_writable,
     RecoveryKind.REJOIN: plan_rejoin,

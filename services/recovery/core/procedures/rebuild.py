@@ -15,6 +15,7 @@ from services.recovery.core.procedures.fence import fence, fence_and_compare, re
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
+from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters
 from services.recovery.core.steps import sequences
@@ -92,6 +93,9 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     # The record keeps the comparison from before a former leader's copy, which may have deleted the transactions.
     yield from fence(run) if run.recovery.last_step(StepKind.COPY) else fence_and_compare(run)
     exported, position = _errant(run), run.old_primary.executed_gtid_set
+    is_limited = run.options.only_unacknowledged and not run.recovery.last_step(StepKind.COPY)
+    if is_limited and not is_unacknowledged_surplus(exported, run.cluster.record_at(run.recovery.failed)):
+        raise Abort("it has further errant transactions, which clients may have seen committed")
     if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
         yield from require(Step(0, StepKind.EXPORT, run.recovery.failed))
 

@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Final
 
+from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, is_absent
 from services.recovery.core.model.plan import (
     AcknowledgedState,
@@ -30,7 +31,7 @@ from services.recovery.core.servers.positions import Held, common, empty_set, ex
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
-from services.shared.mysql.extra_transactions import Has, Unknown, compare
+from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
 from services.shared.topology.instance import Instance
@@ -420,6 +421,29 @@ def is_same_classification(before: ExtraTransactions | None, extra: GtidSet) -> 
     ]
     known = [part for part in parts if part is not None]
     return len(known) == len(parts) and bool(extra) and reduce(union, known) == extra
+
+
+def is_unacknowledged_surplus(surplus: Comparison, member: MemberRecord | None) -> bool:
+    """Return whether the record proves that no client saw any of the errant transactions of a member committed."""
+    if member is None or member.errant is None or not member.has_unacknowledged_surplus or isinstance(surplus, Unknown):
+        return False
+    return not isinstance(surplus, Has) or is_within(surplus.transactions, member.errant.never_acknowledged)
+
+
+def has_lost_only_unacknowledged(failover: Recovery) -> bool:
+    """Return whether the comparison of its old primary has proven that no client saw a lost transaction committed.
+
+    Args:
+        failover: The result of `with_actual_loss`.
+    """
+    loss, extra = failover.loss, failover.extra
+    if loss is None or extra is None or not (extra.harmless and extra.never_acknowledged):
+        return False
+    for kind in (MysqlGtidSet, MariadbGtidSet):
+        with suppress(GtidFormatError):
+            if is_within(kind.parse(loss.gtid_set), extra.never_acknowledged):
+                return True
+    return False
 
 
 def _beyond_bound(

@@ -1,0 +1,65 @@
+"""Why the replication of a member has stopped. A cause is passing only if the server proves it. Pure."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.shared.topology.channel import (
+    NETWORK_ERRORS,
+    SHORTEST_RETRY_PERIOD,
+    TOO_MANY_CONNECTIONS,
+    ReplicationChannel,
+    ThreadState,
+)
+from services.shared.topology.instance import Instance
+from services.shared.topology.process import ProcessMatch, match_process
+
+_LOCK_ERRORS: Final = frozenset({1205, 1213})
+"""A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
+_AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
+"""Errors of a parallel worker that has stopped only because an earlier transaction has failed."""
+_ATTEMPT: Final = re.compile(r"This was attempt (\d{1,20})/(\d{1,20})")
+_RETRIES: Final = re.compile(r"\sretries: (\d{1,20})")
+"""MySQL before 8.0.33 states the number of the attempt without the limit."""
+_LIMITS: Final = re.compile(r"retry-time: (\d{1,6})\s+maximum-retries: (\d{1,6})\b")
+"""MariaDB states no such number."""
+
+
+def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
+    """Return the cause by a reading and by the record, which may be of an earlier process; None: no thread is stopped.
+
+    A lasting cause stays until all threads run again.
+    """
+    if not replica.channels:
+        return record.stop_cause
+    if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
+        return None
+    channel, *others = replica.channels
+    if others or record.stop_cause is StopCause.LASTING:
+        return StopCause.LASTING
+    if channel.never_started:  # A change of its source looks the same.
+        has_restarted = match_process(replica, record.process) is ProcessMatch.OTHER
+        return StopCause.RESTART if has_restarted or record.stop_cause is StopCause.RESTART else StopCause.LASTING
+    receiver_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
+    applier_may_run = channel.sql_state is not ThreadState.OFF or _has_given_up_lock(channel)
+    return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING
+
+
+def _has_given_up_lock(channel: ReplicationChannel) -> bool:
+    errors = {channel.sql_errno, *(worker.error_number for worker in channel.failed_workers)} - {0}
+    return not errors.isdisjoint(_LOCK_ERRORS) and errors <= _LOCK_ERRORS | _AFTER_OTHER_WORKER
+
+
+def _has_used_up_attempts(channel: ReplicationChannel) -> bool:
+    """An IO thread that an operator stops between two attempts keeps its error too, so the number is not enough."""
+    if channel.io_errno not in NETWORK_ERRORS | TOO_MANY_CONNECTIONS:
+        return False
+    if limits := _LIMITS.search(channel.io_error):
+        return timedelta() < timedelta(seconds=int(limits[1]) * int(limits[2])) < SHORTEST_RETRY_PERIOD
+    if attempt := _ATTEMPT.search(channel.io_error):
+        return 0 < int(attempt[2]) <= int(attempt[1])
+    retries, most = _RETRIES.search(channel.io_error), channel.settings.retry_count if channel.settings else None
+    return retries is not None and most is not None and 0 < most <= int(retries[1])

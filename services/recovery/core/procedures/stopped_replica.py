@@ -1,0 +1,43 @@
+"""Starts the replication of a replica that has stopped for a passing reason; see `cluster/stops.py`. Pure."""
+
+from __future__ import annotations
+
+from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
+from services.recovery.core.model.step import RecoveryState, Step, StepKind
+from services.recovery.core.procedures.fence import require
+from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.steps.change import change_step
+from services.recovery.core.steps.operations import StartReplica
+from services.recovery.core.steps.sequences import channel_name
+from services.shared.topology.role import Role
+
+
+def start_stopped_replica(run: Run) -> Procedure[None]:
+    """Read the replica again, because an operator may have stopped it since its last probe, and start its threads."""
+    run.update(loss=NO_PROMOTION)
+    yield from require(Step(0, StepKind.PREFLIGHT, run.recovery.failed))
+    plan = plan_stopped_replica(run.situation())
+    if plan.refusal is not PlanRefusal.NOTHING_TO_DO:
+        for step in run.accept(plan).steps:
+            yield from require(step)
+    run.end(RecoveryState.SUCCEEDED)
+
+
+def plan_stopped_replica(situation: Situation) -> Plan:
+    """Plan the start of the situation's server. Nothing is undone: a further stop would look like an operator's."""
+    replica = situation.primary
+    record = situation.cluster.record_at(replica.key) or MemberRecord(replica.server_uuid, replica.key, Role.REPLICA)
+    cause = stop_cause(record, replica)
+    if cause is None or not replica.channels:
+        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
+    if cause is StopCause.LASTING:
+        reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
+        return refused(situation, (), PlanRefusal.VETO, reason)
+    (channel,) = replica.channels
+    start = StartReplica(channel=channel_name(replica, channel))
+    step = change_step(replica, "start replication", start, reversible=False)
+    return situation.plan(channel.source, [step], NO_PROMOTION)

@@ -1,0 +1,82 @@
+"""Replication that has stopped for a passing reason is started again, and no other: a real node and real servers."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.operator import Operator
+from lab.nodes.suite import Suite
+from lab.replication import is_replicating
+from tests.support.recovery.lab_world import insert
+
+FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
+_IMPATIENT = (
+    "--innodb-lock-wait-timeout=1",
+    "--loose-slave-transaction-retries=0",
+    "--loose-replica-transaction-retries=0",
+    "--loose-master-retry-count=2",
+)
+_SETTINGS = {"PRIMACY_DISCOVERY_POLL": "1s", "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s"}
+
+
+async def has_cause(suite: Suite, replica: LabInstance, cause: str) -> bool:
+    (cluster,) = (await suite.node(1).health()).clusters
+    return any((member.endpoint, member.stop_cause) == (replica.endpoint, cause) for member in cluster.members)
+
+
+async def restart_without_replication(replica: LabInstance) -> None:
+    replica.kill()
+    await replica.shutdown()
+    await replica.start("--read-only", "--skip-slave-start")
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=flavor, options=_IMPATIENT)
+        await insert(p, 1)
+        await fleet.caught_up()
+        if flavor is Flavor.MYSQL:
+            await r1.execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2", "START REPLICA")
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+            await suite.settled(fleet)
+            operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
+
+            await r2.execute("STOP REPLICA")
+            await soon(partial(has_cause, suite, r2, "lasting"))
+            await asyncio.gather(*map(restart_without_replication, (r1, r2)))
+            await soon(partial(is_replicating, r1))
+
+            # The pause prevents a failover, and the start.
+            await operator.run("pause {p} --reason test")
+            p.kill()
+            await soon(partial(has_cause, suite, r1, "passing_error"))
+            await p.shutdown()
+            await p.start()
+            await operator.run("resume {p}")
+            await soon(partial(is_replicating, r1))
+            assert not await is_replicating(r2)
+
+            await r2.execute("START REPLICA")
+            await soon(partial(has_cause, suite, r2, ""))
+            with r2.connect() as reader, reader.cursor() as cursor:
+                cursor.execute("BEGIN")
+                cursor.execute("SELECT * FROM app.writes LOCK IN SHARE MODE")
+                await p.execute("DELETE FROM app.writes")
+                await soon(partial(has_cause, suite, r2, "passing_error"))
+            await fleet.caught_up(within=30)
+
+            recoveries = await suite.node(1).recoveries()
+            starts = [recovery for recovery in recoveries if recovery.kind == pb.RECOVERY_KIND_STOPPED_REPLICA]
+            assert {start.description for start in starts} == {
+                "it has restarted without its replication",
+                "its replication has stopped with error 2003",
+                "its replication has stopped with error 1205",
+            }

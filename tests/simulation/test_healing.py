@@ -1,0 +1,77 @@
+"""What heals without an operator: the hold beside an unacknowledged surplus, its rebuild, and stopped replication."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from services.recovery.core.cluster.earlier_recoveries import MOST_STARTS
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.server import Flavor
+from tests.faults.plan import Action
+from tests.simulation.fleet import Fleet
+from tests.simulation.promises import health_of
+from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.test_roles import inject, recoveries, roles, wait
+from tests.simulation.test_stories import fail, status
+
+
+async def return_with_surplus(fleet: Fleet) -> None:
+    """Kill the primary while a commit waits for replicas, and start it again."""
+    primary = fleet.clusters[0].members[0]
+    fleet.write_directly(primary)
+    await inject(fleet, Action.KILL_AHEAD, primary, 3)
+    await wait(fleet, 10)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_unacknowledged_surplus_is_no_risk_and_does_not_prevent_the_next_failover(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        await return_with_surplus(fleet)
+        assert roles(fleet)["p"] == "diverged"
+        assert "but protection is reduced. p.dc1:3306 needs a rebuild, because it has" in status(fleet)
+        assert health_of(fleet).story.action.startswith("`primacy server rebuild p.dc1:3306`")
+        await asyncio.sleep(60)
+        assert "on hold" not in status(fleet)
+        second = fleet.clusters[0].rightful
+        await fail(fleet, second, 5)
+        assert fleet.clusters[0].published is not second
+
+    run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", STRICT, flavor=flavor, node_count=1)
+
+
+@pytest.mark.parametrize(("durability", "role"), [(STRICT, "replica"), ("", "diverged")])
+def test_policy_rebuilds_only_what_no_client_saw_committed(durability: str, role: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        await return_with_surplus(fleet)
+        assert roles(fleet)["p"] == role
+
+    run(script, THREE, f"{durability} --rebuild-unacknowledged", node_count=1)
+
+
+def test_replica_that_keeps_stopping_is_started_a_few_times() -> None:
+    async def script(fleet: Fleet) -> None:
+        replica = fleet.clusters[0].members[1]
+        fleet.clusters[0].touched.add(replica)  # The checker owes no start during the back-off.
+        for count in range(MOST_STARTS + 1):
+            await inject(fleet, Action.APPLIER_TIMEOUT, replica)
+            await wait(fleet, 0.1)
+            is_started = await fleet.world.until(lambda: replica.channel.replicates, 50)
+            assert is_started is (count < MOST_STARTS)
+        assert len(recoveries(fleet, RecoveryKind.STOPPED_REPLICA)) == MOST_STARTS
+
+    run(script, "p@dc1 -> r1@dc2", node_count=1)
+
+
+def test_stop_by_command_outlasts_an_immediate_restart() -> None:
+    async def script(fleet: Fleet) -> None:
+        _, stopped, other = fleet.clusters[0].members
+        assert await fleet.workstation.run(f"server replication stop {stopped.key}")
+        for replica in (stopped, other):
+            replica.kill()
+            replica.start(skips_replica_start=True)
+        await wait(fleet, 12)
+        assert (stopped.channel.is_stopped, other.channel.replicates) == (True, True)
+
+    run(script, THREE, node_count=1)

@@ -1,0 +1,58 @@
+"""Why the replication of a member has stopped, by its reading and by what the record had."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.stops import stop_cause
+from services.shared.topology.channel import ApplierWorker, ChannelSettings, ThreadState
+from services.shared.topology.role import Role
+from tests.support.recovery.topologies import PROCESS, replica
+
+RESTART, PASSING, LASTING = StopCause.RESTART, StopCause.PASSING_ERROR, StopCause.LASTING
+NO_RECEIVER: dict[str, Any] = {"io_state": ThreadState.OFF}
+NO_APPLIER: dict[str, Any] = {"sql_state": ThreadState.OFF}
+UNSTARTED = {**NO_RECEIVER, **NO_APPLIER, "never_started": True}
+RESTARTED = {**UNSTARTED, "process": PROCESS + 60}
+
+
+def ended(text: str, number: int = 2003) -> dict[str, Any]:
+    return {**NO_RECEIVER, "io_errno": number, "io_error": text, "settings": ChannelSettings(retry_count=10)}
+
+
+def failed(*numbers: int) -> dict[str, Any]:
+    workers = tuple(ApplierWorker(1, number, "") for number in numbers)
+    return {**NO_APPLIER, "sql_errno": numbers[0], "failed_workers": workers}
+
+
+CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
+    "connecting": ({}, LASTING, None),
+    "stopped by hand": ({**NO_RECEIVER, **NO_APPLIER}, None, LASTING),
+    "restart": (RESTARTED, None, RESTART),
+    "restart, already confirmed": (UNSTARTED, RESTART, RESTART),
+    "restart after a stop by hand": (RESTARTED, LASTING, LASTING),
+    "restart, then a stop by hand": ({**RESTARTED, "never_started": False}, None, LASTING),
+    "another source was set": (UNSTARTED, PASSING, LASTING),
+    "last attempt": (ended("This was attempt 10/10, with a delay"), None, PASSING),
+    "stopped between attempts": (ended("This was attempt 9/10, with a delay"), None, LASTING),
+    "last attempt of an old version": (ended("- retry-time: 60 retries: 10 message:"), None, PASSING),
+    "last attempt, then a stop by hand": ({**ended("This was attempt 10/10"), **NO_APPLIER}, PASSING, LASTING),
+    "wrong password": (ended("This was attempt 10/10", 1045), None, LASTING),
+    "few attempts of MariaDB": (ended("- retry-time: 1  maximum-retries: 3  message:"), None, PASSING),
+    "the default of MariaDB": (ended("- retry-time: 60  maximum-retries: 100000  message:"), None, LASTING),
+    "purged": (ended("", 1236), None, LASTING),
+    "deadlock": (failed(1213), None, PASSING),
+    "lock timeout of an earlier worker": (failed(3030, 1205), None, PASSING),
+    "lock timeout, then a stop by hand": ({**failed(1205), **NO_RECEIVER}, PASSING, LASTING),
+    "lock timeout beside a duplicate key": (failed(1205, 1062), None, LASTING),
+}
+
+
+@pytest.mark.parametrize(("facts", "recorded", "expected"), CASES.values(), ids=CASES)
+def test_cause(facts: dict[str, Any], recorded: StopCause | None, expected: StopCause | None) -> None:
+    server = replica("a", **facts)
+    record = MemberRecord(server.server_uuid, server.key, Role.REPLICA, PROCESS, stop_cause=recorded)
+    assert stop_cause(record, server) is expected
