@@ -241,17 +241,6 @@ class DiscoveryApp:
             self._topology.clear_setback(self.instance(key).key, self._clock.utc_now()), urgent=True
         )
 
-    def forget_cluster(self, cluster: str) -> list[InstanceKey]:
-        """Forget all instances of a cluster (id or exact alias); return them.
-
-        Raises:
-            ClusterUnknown, AmbiguousCluster: No such cluster, or several.
-        """
-        members = sorted(self._topology.members(self._cluster_id(cluster)))
-        for key in members:
-            self._poller.forget(key)
-        return members
-
     def cluster(self, cluster: str) -> Cluster:
         """Return a cluster by its id or exact alias.
 

@@ -100,8 +100,7 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
 
 
 event_to_proto, event_from_proto = mapping(HistoryEvent, pb.HistoryEvent, names={"state": "", "key": "instance"})
-filter_from_proto = mapping(InstanceFilter, pb.InstanceFilter, without=("cluster",))[1]
-"""Converts the filter of a request, apart from the cluster."""
+filter_from_proto = mapping(InstanceFilter, pb.InstanceFilter)[1]
 name_to_proto = mapping(HostName, pb.HostName, names={"canonical": "canonical_name", "problem": "error"})[0]
 
 

@@ -29,7 +29,7 @@ from services.shared.topology.convert import instance_from_proto, key_from_proto
 
 log = logging.getLogger(__name__)
 
-_TOLD: Final = frozenset({"Discover", "DiscoverMany", "Forget", "ForgetCluster", "AcknowledgeSetback"})
+_TOLD: Final = frozenset({"Discover", "DiscoverMany", "Forget", "AcknowledgeSetback"})
 """Methods that change the set of probed servers, or what is recorded about them."""
 _WITHIN_S: Final = 5.0
 """Maximum time that a client waits for the other nodes; they continue afterwards."""

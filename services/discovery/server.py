@@ -119,11 +119,6 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         self._app.acknowledge_setback(fields_from_request(request, "instance")["instance"])
         return pb.AcknowledgeSetbackResponse()
 
-    async def ForgetCluster(self, request: pb.ForgetClusterRequest, context: Context) -> pb.ForgetClusterResponse:
-        """Forget all instances of a cluster."""
-        forgotten = self._app.forget_cluster(_required_cluster(request.cluster))
-        return pb.ForgetClusterResponse(forgotten=convert.endpoints_to_proto(forgotten))
-
     async def GetInstance(self, request: pb.GetInstanceRequest, context: Context) -> pb.GetInstanceResponse:
         """Return one instance."""
         instance = self._app.instance(key_from_request(request.instance, "instance"))
@@ -131,10 +126,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def ListInstances(self, request: pb.ListInstancesRequest, context: Context) -> pb.ListInstancesResponse:
         """Return one page of instances."""
-        instances = self._app.instances(
-            request.cluster or request.filter.cluster,
-            wanted=filter_from_proto(request.filter),
-        )
+        instances = self._app.instances(request.cluster, wanted=filter_from_proto(request.filter))
         page, next_token = page_of(
             instances, lambda instance: _key_order(instance.key), request.page_size, request.page_token
         )

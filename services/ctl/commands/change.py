@@ -397,10 +397,9 @@ async def gtid(
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
 ) -> Exit:
     """Make a replica use GTID positioning (on), or file and position (off)."""
-    fields = _waiting(channel, step_timeout)
-    if value is Switch.ON:
-        return await change.run(session, pb.EnableGtidRequest(**fields), "{instance} now uses GTID positioning.")
-    return await change.run(session, pb.DisableGtidRequest(**fields), "{instance} now uses file and position.")
+    request = pb.SetGtidPositioningRequest(enabled=value is Switch.ON, **_waiting(channel, step_timeout))
+    positioning = "GTID positioning" if request.enabled else "file and position"
+    return await change.run(session, request, f"{{instance}} now uses {positioning}.")
 
 
 @command(replication, timeout=_TIMEOUT)

@@ -27,7 +27,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.requests import Requests
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.model import errors
-from services.recovery.core.model.change import ChangeKind, ChangeRefused
+from services.recovery.core.model.change import ChangeRefused
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.export.errors import ExportFailed, ExportUnknown
@@ -363,25 +363,25 @@ TOPOLOGY_SERVICE_NAME: Final = "primacy.recovery.v1.TopologyService"
 
 
 def topology_servicer(requests: Requests) -> topology_pb_grpc.TopologyServiceServicer:
-    """Return the servicer that plans and runs topology changes. It has a method for each kind of change."""
+    """Return the servicer that plans and runs topology changes."""
 
-    def method_of(kind: ChangeKind, name: str) -> Callable[[Any, Any, Any], Awaitable[Any]]:
+    def method_of(name: str) -> Callable[[Any, Any, Any], Awaitable[Any]]:
         response = getattr(topology_pb, f"{name}Response")
 
         async def method(_: Any, message: Any, context: Any) -> Any:
-            if kind is ChangeKind.ENABLE_CLUSTER_GTID:
+            if isinstance(message, topology_pb.EnableClusterGtidRequest):
                 request = convert_requests.gtid_request_from_proto(message, requests.primary_key)
             else:
-                request = convert_requests.change_request_from_proto(kind, message)
+                request = convert_requests.change_request_from_proto(message)
             if message.validate_only:
                 return response(change=convert.change_plan_to_proto(await requests.plan_change(request)))
             return response(change=convert.change_to_proto(await requests.change(request)))
 
         return method
 
-    kinds = (kind for kind in ChangeKind if kind is not ChangeKind.DRAIN_CLIENTS)  # Only a drain requests that.
-    names = {kind: "".join(word.capitalize() for word in kind.name.split("_")) for kind in kinds}
-    methods = {name: method_of(kind, name) for kind, name in names.items()}
+    methods = {
+        name: method_of(name) for name in topology_pb.DESCRIPTOR.services_by_name["TopologyService"].methods_by_name
+    }
     servicer: topology_pb_grpc.TopologyServiceServicer = type(
         "TopologyServicer", (topology_pb_grpc.TopologyServiceServicer,), methods
     )()

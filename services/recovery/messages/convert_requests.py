@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -12,7 +13,7 @@ from google.protobuf import duration_pb2
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
-from primacy.recovery.v1 import health_pb2, policy_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, topology_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.core.cluster.advice import Problem
@@ -140,11 +141,21 @@ def fields_from_request(request: Message, *required: str) -> dict[str, Any]:
     return requests.fields_from_request(request, *required, **_PARSERS)
 
 
-def change_request_from_proto(kind: ChangeKind, message: Message) -> ChangeRequest:
+def change_request_from_proto(message: Message) -> ChangeRequest:
     """Return a request of `TopologyService` as value; missing fields have their defaults."""
+    kind = _change_kind(message)
     given = fields_from_request(message, "instance", *(() if kind is ChangeKind.REPOINT else ("source",)))
     del given["validate_only"]
+    given.pop("enabled", None)
     return ChangeRequest(kind, target=given.pop("source", None), **given)
+
+
+def _change_kind(message: Message) -> ChangeKind:
+    """Return the kind of a change, which has the name of its method unless the request chooses between two."""
+    if isinstance(message, topology_pb2.SetGtidPositioningRequest):
+        return ChangeKind.ENABLE_GTID if message.enabled else ChangeKind.DISABLE_GTID
+    words = re.findall(r"[A-Z][a-z]*", message.DESCRIPTOR.name.removesuffix("Request"))
+    return ChangeKind["_".join(words).upper()]
 
 
 def gtid_request_from_proto(message: Message, primary_of: Callable[[str], InstanceKey]) -> ChangeRequest:

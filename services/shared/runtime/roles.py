@@ -57,7 +57,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.discovery.v1.DiscoveryService": {
         _V: "GetInstance ListInstances GetCluster ListClusters Resolve ListHistory Inspect "
         "GetDiscoveryStatus GetTopology WatchTopology ListNames",
-        _O: "Discover DiscoverMany Refresh Forget ForgetCluster AcknowledgeSetback ClearNames",
+        _O: "Discover DiscoverMany Refresh Forget AcknowledgeSetback ClearNames",
     },
     "primacy.analysis.v1.AnalysisService": {
         _V: "ListFindings WatchFindings ListChanges Explain Preflight",
@@ -82,7 +82,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.TopologyService": {
         _O: "Relocate RelocateReplicas Repoint MoveUp MakeCoPrimary TakeSiblings Detach Reattach "
         "StartReplication StopReplication RestartReplication ResetReplica SkipTransaction ChangeDelay SetReadOnly "
-        "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas "
+        "SetGtidPositioning InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas "
         "EnableClusterGtid",
     },
     "primacy.consensus.v1.GroupService": {

@@ -95,9 +95,7 @@ class FakeDiscovery(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def _absent(self, request: Any, context: Any) -> Any:
         raise NotImplementedError
 
-    Discover = DiscoverMany = Refresh = Forget = ForgetCluster = AcknowledgeSetback = GetInstance = ListInstances = (
-        _absent
-    )
+    Discover = DiscoverMany = Refresh = Forget = AcknowledgeSetback = GetInstance = ListInstances = _absent
     GetCluster = ListClusters = Resolve = ListHistory = Inspect = _absent
     GetDiscoveryStatus = GetTopology = ListNames = ClearNames = _absent
 

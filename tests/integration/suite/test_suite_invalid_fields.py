@@ -73,7 +73,7 @@ async def test_every_public_method_reports_all_invalid_fields(lab: Lab, tmp_path
 
 
 def requests_about(cluster: str, replica: str) -> dict[str, Any]:
-    """Return a valid request for each public method that takes a cluster, by path. Only the last changes much."""
+    """Return a valid request for each public method that takes a cluster, by path. None changes much."""
     common = {"cluster": cluster, "validate_only": True, "reason": "test", "alias": "blog", "client_id": "test"}
     special: dict[str, dict[str, Any]] = {
         "SetPolicy": {"policy": {"cluster_id": cluster, "mode": "MODE_ACT"}},
@@ -82,7 +82,7 @@ def requests_about(cluster: str, replica: str) -> dict[str, Any]:
         **{name: {"instance": replica} for name in ("AddServer", "StartRebuild", "Drain", "Undrain")},
     }
     messages, requests = GetMessages(contract_files()), {}
-    for path, method in sorted(public_method_descriptors().items(), key=lambda item: item[0].endswith("ForgetCluster")):
+    for path, method in public_method_descriptors().items():
         request_type = messages[method.input_type.removeprefix(".")]
         names = request_type.DESCRIPTOR.fields_by_name
         assert [name for name in names if "cluster" in name] in ([], ["cluster"]), path
@@ -112,12 +112,12 @@ async def test_every_public_method_takes_a_cluster_by_its_name(lab: Lab, tmp_pat
         assert (await primacy("cluster", "name", "set", replica, "shop", "--nodes", str(node.node))).code == 0
         channel = node.channel(Service.RECOVERY)
 
-        async def refusals(cluster: str, *, but: str = "") -> dict[str, str]:
+        async def refusals(cluster: str) -> dict[str, str]:
             requests = {path.rpartition("/")[2]: (path, ask) for path, ask in requests_about(cluster, replica).items()}
-            return {name: await refusal_of(channel, *call) for name, call in requests.items() if name != but}
+            return {name: await refusal_of(channel, *call) for name, call in requests.items()}
 
         unknown = await refusals("nothing")
-        by_member, by_name = await refusals(replica, but="ForgetCluster"), await refusals("shop")
+        by_member, by_name = await refusals(replica), await refusals("shop")
     assert len(unknown) > 35
     # GetEpoch reports 0 for a name without a primary.
     assert {name: reason for name, reason in unknown.items() if reason != "CLUSTER_UNKNOWN"} == {"GetEpoch": ""}

@@ -194,7 +194,6 @@ async def test_preflight_of_an_unknown_cluster_is_refused(served: Served) -> Non
         pytest.param(lambda s: s.GetTopology(pb.GetTopologyRequest(at_time=NO_TIME)), "at_time", id="topology"),
         pytest.param(lambda s: s.ListHistory(pb.ListHistoryRequest(end_time=NO_TIME)), "end_time", id="history"),
         pytest.param(lambda s: s.GetCluster(pb.GetClusterRequest()), "cluster", id="cluster"),
-        pytest.param(lambda s: s.ForgetCluster(pb.ForgetClusterRequest()), "cluster", id="forget"),
         pytest.param(lambda s: s.Inspect(pb.InspectRequest()), "cluster", id="preflight"),
     ],
 )
@@ -208,7 +207,6 @@ FILTERS = {
     "role": (pb.InstanceFilter(roles=[pb.INSTANCE_ROLE_REPLICA]), ["r1", "r2"]),
     "primary": (pb.InstanceFilter(roles=[pb.INSTANCE_ROLE_PRIMARY]), ["p"]),
     "version": (pb.InstanceFilter(version_prefix="8.0."), ["r2"]),
-    "cluster": (pb.InstanceFilter(cluster="p:3306"), ["p", "r1", "r2"]),
     "data_center": (pb.InstanceFilter(data_center="east"), []),
     "tag": (pb.InstanceFilter(tag="size=big"), ["r1"]),
     "tag_of_any_value": (pb.InstanceFilter(tag="size"), ["r1"]),
@@ -237,14 +235,13 @@ async def test_instances_are_listed_briefly_unless_the_full_view_is_requested(se
     assert not basic.HasField("first_seen_time")
 
 
-async def test_clusters_are_found_and_forgotten_by_id_and_alias(served: Served) -> None:
+async def test_clusters_are_found_by_id_and_alias(served: Served) -> None:
     cluster = (await served.stub.GetCluster(pb.GetClusterRequest(cluster="p:3306"), timeout=10)).cluster
     assert (await served.stub.GetCluster(pb.GetClusterRequest(cluster=cluster.cluster_id))).cluster == cluster
     error = await refusal(served.stub.GetCluster(pb.GetClusterRequest(cluster="q")))
     assert error.reason == "CLUSTER_UNKNOWN"
-    gone = await served.stub.ForgetCluster(pb.ForgetClusterRequest(cluster="p:3306"))
-    assert [key_from_proto(one).host for one in gone.forgotten] == ["p", "r1", "r2"]
-    assert not (await served.stub.ListInstances(pb.ListInstancesRequest())).instances
+    members = await served.stub.ListInstances(pb.ListInstancesRequest(cluster="p:3306"))
+    assert [key_from_proto(member.endpoint).host for member in members.instances] == ["p", "r1", "r2"]
 
 
 async def test_many_servers_are_taken_at_once_and_filters_obeyed(served: Served) -> None:

@@ -10,11 +10,13 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import topology_pb2 as change_methods_pb2
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine import dry_run
 from services.recovery.core.engine.machine import RecoveryMachine
+from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -35,7 +37,7 @@ from services.recovery.messages.convert import (
     step_from_proto,
     step_record_to_proto,
 )
-from services.recovery.messages.convert_requests import timeout_from_proto
+from services.recovery.messages.convert_requests import change_request_from_proto, timeout_from_proto
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet, is_abbreviated
 from services.shared.runtime.errors import InvalidField
 from tests.support.recovery.fleet import FakeFleet
@@ -144,3 +146,15 @@ def test_a_record_has_room_for_whatever_was_lost() -> None:
     assert message.ByteSize() < 200_000
     with pytest.raises(GtidFormatError):  # Half a set is none.
         MysqlGtidSet.parse(message.loss.acknowledged.gtid_set)
+
+
+def test_every_kind_of_change_has_a_request() -> None:
+    methods = change_methods_pb2.DESCRIPTOR.services_by_name["TopologyService"].methods_by_name
+    requests = [getattr(change_methods_pb2, f"{name}Request")() for name in methods if name != "EnableClusterGtid"]
+    requests.append(change_methods_pb2.SetGtidPositioningRequest(enabled=True))
+    for request in requests:
+        for name in {"instance", "source"} & set(request.DESCRIPTOR.fields_by_name):
+            setattr(request, name, "db1:3306")
+    kinds = [change_request_from_proto(request).kind for request in requests]
+    assert set(ChangeKind) - set(kinds) == {ChangeKind.ENABLE_CLUSTER_GTID, ChangeKind.DRAIN_CLIENTS}
+    assert kinds[-1] is ChangeKind.ENABLE_GTID
