@@ -75,7 +75,7 @@ $(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hat
 	@$(UV) sync --quiet --locked --compile-bytecode
 	@touch $@
 
-stores: setup ## Get etcd, Consul, ZooKeeper, HAProxy, Prometheus, BIND and Chromium for the tests (kept in .cache)
+stores: setup ## Get etcd, Consul, ZooKeeper, HAProxy, Prometheus, carbon, BIND and Chromium for the tests (kept in .cache)
 	@$(PYTHON) -m lab install-stores
 
 protos: setup ## Build the wheel of the contracts with its stubs into dist/

@@ -23,7 +23,7 @@ from lab.errors import LabError, MissingPrerequisite
 from lab.haproxy import OLDEST as OLDEST_HAPROXY
 from lab.haproxy import SOURCE as HAPROXY
 from lab.lab import Lab
-from lab.stores import BIND, KINDS, PROMETHEUS, find_program
+from lab.stores import BIND, CARBON, KINDS, PROMETHEUS, find_program
 from lab.template import find_template
 from lab.topology import InvalidTopology
 from services.shared.topology.server import Flavor
@@ -50,9 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
     install = commands.add_parser("install", help="install the servers that tests use into the lab's cache")
     install.add_argument("--default", action="store_true", help="only one version of MySQL and one of MariaDB")
-    commands.add_parser(
-        "install-stores", help="install etcd, Consul, ZooKeeper, Prometheus, HAProxy and Chromium into the lab's cache"
-    )
+    commands.add_parser("install-stores", help="install the other programs that tests need into the lab's cache")
     up = commands.add_parser("up", help="run a topology until interrupted")
     up.add_argument("topology", help="such as 'p@east -> r1 r2@west(r3)'")
     up.add_argument("--flavor", choices=[flavor.value for flavor in Flavor], default=Flavor.MYSQL.value)
@@ -72,7 +70,7 @@ def _install_server(flavor: Flavor, version: str = "") -> None:
 
 
 def _install_stores() -> None:
-    sources = (*(kind.source for kind in KINDS), PROMETHEUS, HAPROXY, OLDEST_HAPROXY, BIND)
+    sources = (*(kind.source for kind in (*KINDS, CARBON)), PROMETHEUS, HAPROXY, OLDEST_HAPROXY, BIND)
     _side_by_side(partial(find_browser, _say), *(partial(find_program, source, _say) for source in sources))
 
 

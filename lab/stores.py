@@ -1,4 +1,4 @@
-"""Real key-value stores on loopback: etcd, Consul, ZooKeeper, out of Debian's packages like the database servers."""
+"""Real stores on loopback: etcd, Consul, ZooKeeper and carbon, out of Debian's packages like the database servers."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -102,6 +103,21 @@ def _zookeeper(root: Path, data: Path, ports: Sequence[int]) -> tuple[str, ...]:
     )
 
 
+def _carbon_program(root: Path, name: str) -> tuple[str, ...]:
+    return (*loaded(root, Path("usr/bin/python3")), "-I", str(root / "usr/bin" / name))
+
+
+def _carbon(root: Path, data: Path, ports: Sequence[int]) -> tuple[str, ...]:
+    (data / "storage-schemas.conf").write_text("[all]\npattern = .*\nretentions = 1s:5m\n")
+    settings = data / "carbon.conf"
+    settings.write_text(
+        f"[cache]\nSTORAGE_DIR = {data}\nLINE_RECEIVER_INTERFACE = {HOST}\nLINE_RECEIVER_PORT = {ports[0]}\n"
+        f"CACHE_QUERY_INTERFACE = {HOST}\nCACHE_QUERY_PORT = {ports[1]}\nPICKLE_RECEIVER_PORT = 0\n"
+        "ENABLE_TAGS = False\nMAX_UPDATES_PER_SECOND = inf\n"
+    )
+    return (*_carbon_program(root, "carbon-cache"), f"--config={settings}", "--nodaemon", "start")
+
+
 KINDS: Final = (
     StoreKind("etcd", PackageSource("etcd 3", "trixie", ("etcd-server",), "3."), 2, _etcd),
     StoreKind("consul", PackageSource("Consul 1", "bullseye", ("consul",), "1."), 4, _consul),
@@ -112,8 +128,9 @@ KINDS: Final = (
         _zookeeper,
     ),
 )
+"""The key-value stores."""
 
-
+CARBON: Final = StoreKind("carbon", PackageSource("Carbon 1", "bookworm", ("graphite-carbon",), "1."), 2, _carbon)
 BIND: Final = PackageSource("BIND 9", "bookworm", ("bind9", "bind9-dnsutils"), "9.")
 PROMETHEUS: Final = PackageSource("Prometheus 2", "trixie", ("prometheus",), "2.")
 """Has `promtool`, which tests alert rules."""
@@ -215,3 +232,19 @@ class StoreServer:
         if self._process is not None:
             self._process.signal(signal.SIGKILL)
             self._process.wait(_STOP_S)
+
+
+class Carbon(StoreServer):
+    """Graphite's receiver, which keeps one value of each series per second."""
+
+    def __init__(self, parent: Path) -> None:
+        super().__init__(CARBON, parent)
+
+    def values(self, series: str) -> list[float]:
+        """Return what it has written to disk of a series such as `a.b.c`, oldest first."""
+        file = self._run.path / "data/whisper" / f"{series.replace('.', '/')}.wsp"
+        if not file.exists():
+            return []
+        command = (*_carbon_program(find_program(CARBON.source), "whisper-fetch"), "--drop=nulls", str(file))
+        fetched = subprocess.run(command, capture_output=True, text=True, timeout=_START_S, check=False)
+        return [float(line.split()[1]) for line in fetched.stdout.splitlines()]

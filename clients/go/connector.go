@@ -16,6 +16,7 @@ const closesItself = "DO GET_LOCK(CONCAT('primacy.client.', CONNECTION_ID()), 0)
 //
 // During a switchover, connections that are in use finish their work, and further ones wait for the new primary. When
 // the primary has changed, all connections to the former one are closed, which also ends statements that wait there.
+// While an operator has closed the writes of the cluster, it still connects to the primary, which then only allows reads.
 type Connector struct {
 	follower
 	database *mysql.Config

@@ -35,13 +35,14 @@ class RoutingNode(ScriptedNode):
         self.unreachable: set[int] = set()
         self.leader_lost_at: float | None = None
         self._host, self._primary, self._epoch = host, ports[0], 1
+        self._writes_closed = False
         policy = registry_pb2.Policy(cluster_id="c1", failure_timeout=Duration(seconds=failure_timeout_s))
         item = registry_pb2.RegistryItem(policy=policy)
         self.first["WatchRegistry"] = lambda: registry_pb2.WatchRegistryResponse(changed=[item], complete=True)
         self.answers["GetTopology"] = self._topology
 
-    def publish(self, port: int, epoch: int) -> None:
-        self._primary, self._epoch = port, epoch
+    def publish(self, port: int, epoch: int, *, writes_closed: bool = False) -> None:
+        self._primary, self._epoch, self._writes_closed = port, epoch, writes_closed
         self.send("WatchPrimaries", self._primaries())
 
     def drain(self, log_index: int, remaining: timedelta) -> None:
@@ -63,6 +64,7 @@ class RoutingNode(ScriptedNode):
     def _primaries(self) -> primary_pb2.WatchPrimariesResponse:
         endpoint = f"{self._host}:{self._primary}"
         primary = primary_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
+        primary.writes_closed = self._writes_closed
         return primary_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())
 
     def _progress(self, method: Method) -> Message:

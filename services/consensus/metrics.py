@@ -32,7 +32,7 @@ from services.consensus.core.state.commands import Command
 from services.consensus.lease_holders import LeaseHolders
 from services.consensus.store_health import StoreStatistics
 from services.shared.runtime.metrics import Metrics
-from services.shared.runtime.settings import METRICS_EXPORTERS, load_exporter
+from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.telemetry import COUNTS, SECONDS, conventional
 
 PREFIX: Final = "primacy_consensus_"
@@ -313,11 +313,9 @@ class MemberGauges:
 class MemberMetrics:
     """All metrics of a member: core, status and process."""
 
-    def __init__(self, node: str, clock: Callable[[], int], exporter: str = "", interval_s: float = 10.0) -> None:
-        """Create the instruments of the core; without an exporter, metrics are only served."""
-        sender = load_exporter(METRICS_EXPORTERS, exporter) if exporter else None
-        self._metrics = Metrics(sender, service="consensus", node=node)
-        self._interval_s = interval_s
+    def __init__(self, settings: ServiceSettings, clock: Callable[[], int]) -> None:
+        self._metrics = Metrics.of(settings, "consensus")
+        self._interval_s = settings.metrics_interval.total_seconds()
         self._meter = self._metrics.meter("consensus")
         self.observer = CoreMetrics(self._meter, clock)
 

@@ -82,7 +82,7 @@ class Node:
         trace = None if self._trace_file is None else Trace(member.member_id, self._trace_file.write)
         if trace is not None:
             trace.booted(boottime_ns(), boot)
-        self._metrics = _metrics(settings) if settings.metrics_listen or settings.metrics_exporter else None
+        self._metrics = _metrics(settings) if settings.has_metrics else None
         observers: list[TraceObserver] = [] if trace is None else [trace]
         if self._metrics is not None:
             observers.append(self._metrics.observer)
@@ -231,9 +231,7 @@ def _metrics(settings: ConsensusSettings) -> MemberMetrics:
     # Imported here because the dependencies of metrics take 10 MB.
     from services.consensus.metrics import MemberMetrics
 
-    return MemberMetrics(
-        settings.node, boottime_ns, settings.metrics_exporter, settings.metrics_interval.total_seconds()
-    )
+    return MemberMetrics(settings, boottime_ns)
 
 
 def _tracing(settings: ConsensusSettings) -> Tracing | None:

@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from primacy.consensus.v1 import primary_pb2
 
 from tests.contract.tools import ROOT
 
@@ -159,3 +160,11 @@ def test_only_recovery_imports_the_statements_that_change_a_server(service: str)
     imports = re.compile(r"^\s*(from|import) services\.recovery\b(?!\.settings |\.core\.model\.hooks )", re.MULTILINE)
     files = (ROOT / "services" / service).rglob("*.py")
     assert [path for path in files if imports.search(path.read_text(encoding="utf-8"))] == []
+
+
+def test_the_tracked_go_messages_have_the_fields_of_the_contract() -> None:
+    go = (ROOT / "clients/go/internal/consensusv1/primary.pb.go").read_text(encoding="utf-8")
+    messages = primary_pb2.DESCRIPTOR.message_types_by_name.values()
+    fields = [(str(field.number), field.name) for message in messages for field in message.fields]
+    generated = re.findall(r'`protobuf:"\w+,(\d+),\w+,name=(\w+)', go)
+    assert sorted(generated) == sorted(fields), "run `buf generate` in clients/go"

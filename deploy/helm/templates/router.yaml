@@ -42,6 +42,7 @@ spec:
             - --gateway={{ $.Release.Name }}-{{ $ordinal }}.{{ include "primacy.domain" $ }}:14056
             {{- end }}
             - --listen=0.0.0.0:3306
+            - --user=
             - --max-lag={{ $router.maxLag }}
             - --state-file=/var/lib/primacy/routes
             - --ca-file=/etc/tls/ca.pem

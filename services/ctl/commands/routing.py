@@ -17,7 +17,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, command
 from services.ctl.text import line
-from services.ctl.views.haproxy import SCRIPT, STATE_FILE, Gateways, RoutedCluster, configuration, script
+from services.ctl.views.haproxy import SCRIPT, STATE_FILE, USER, Gateways, RoutedCluster, configuration, script
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
@@ -44,6 +44,10 @@ async def haproxy(
     max_lag: Annotated[str, typer.Option(metavar="DURATION", help="Highest lag of a replica to read from.")] = "10s",
     site: Annotated[str, typer.Option(metavar="NAME", help="Read from the replicas in this site if any is fit.")] = "",
     state_file: Annotated[Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")] = STATE_FILE,
+    user: Annotated[
+        str,
+        typer.Option(metavar="NAME", help="User and group that HAProxy changes to; empty if root does not start it."),
+    ] = USER,
     token_file: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="With TLS: where HAProxy reads its token (`primacy access token create`)."),
@@ -89,7 +93,7 @@ async def haproxy(
         token_file,
         follows_dns=bool(gateway),
     )
-    text = configuration(gateways, backends, listen, max_lag, state_file, site)
+    text = configuration(gateways, backends, listen, max_lag, state_file, site, user)
     print(json_line(RouterConfiguration(configuration=text)) if session.output is OutputFormat.JSON else text, end="")
     print(f"In the directory of this configuration, run: primacy router haproxy-script > {SCRIPT}", file=sys.stderr)
 

@@ -12,6 +12,8 @@ from typing import Final
 from urllib.parse import quote
 
 SCRIPT: Final = "primacy.lua"
+USER: Final = "haproxy"
+"""The user and the group that HAProxy's packages create."""
 STATE_FILE: Final = Path("/var/lib/haproxy/primacy.routes")
 
 
@@ -49,11 +51,19 @@ def script() -> str:
 
 
 def configuration(
-    gateways: Gateways, clusters: Sequence[RoutedCluster], listen: str, max_lag: str, state_file: Path, site: str = ""
+    gateways: Gateways,
+    clusters: Sequence[RoutedCluster],
+    listen: str,
+    max_lag: str,
+    state_file: Path,
+    site: str = "",
+    user: str = "",
 ) -> str:
     """Return the configuration; `listen` is for the first primary, everything else has the ports after it.
 
-    Reads go to the replicas in `site` if any is fit; empty = to all.
+    Args:
+        site: Reads go to the replicas there if any is fit; empty = to all.
+        user: The user and the group to which HAProxy changes; empty = it stays the user that has started it.
     """
     host, _, port = listen.rpartition(":")
     names, sections = [], []
@@ -64,6 +74,7 @@ def configuration(
         names.append(f"{name}={path}")
         sections.append(_CLUSTER.format(name=name, path=path, servers=servers, writes=writes, reads=reads))
     general = _GENERAL.format(
+        user=f"\n    user {shlex.quote(user)}\n    group {shlex.quote(user)}" if user else "",
         clusters=shlex.quote(" ".join(names)),
         max_lag=quote(max_lag),
         site=f"\n    setenv PRIMACY_SITE {quote(site)}" if site else "",
@@ -92,7 +103,11 @@ def _server(host: str, port: int) -> str:
 
 _GENERAL: Final = """\
 # Made by `primacy router haproxy`. In the same directory, run: primacy router haproxy-script > {script}
-global
+global{user}
+    # For the journal, or the log of a container. At most `err`: systemd would show `emerg` on all terminals.
+    log stderr format short daemon info err
+    # A reload would keep the variables of the former configuration.
+    unsetenv PRIMACY_SITE PRIMACY_TOKEN_FILE
     setenv PRIMACY_CLUSTERS {clusters}
     setenv PRIMACY_MAX_LAG {max_lag}{site}
     setenv PRIMACY_RELAY_PORT {port}{token}
@@ -106,6 +121,10 @@ global
 
 defaults
     mode tcp
+    # Changes of servers, and connections that have failed.
+    log global
+    option tcplog
+    option dontlog-normal
     timeout connect 1s
     # As long as MySQL keeps idle connections (wait_timeout).
     timeout client 8h
@@ -116,6 +135,8 @@ defaults
 # The script reads a stream of routes from each gateway through this relay.
 listen primacy_gateways
     mode http
+    # The script logs the problem of a gateway once, not at each attempt.
+    http-request set-log-level silent
     bind 127.0.0.1:{port}
     option http-no-delay
     retries 0

@@ -1,8 +1,8 @@
-"""Serves the metrics of a process to Prometheus over HTTP, and sends them to a collector.
+"""Serves the metrics of a process to Prometheus over HTTP, and sends them to a collector and to Graphite.
 
 The listener runs in the event loop of the service, so callbacks of instruments need no locks. It serves only
-`GET /metrics`, which contains names and numbers, never a secret. Metrics for a collector are collected in the event
-loop, and sent from a thread.
+`GET /metrics`, which contains names and numbers, never a secret. Metrics that are sent are collected in the event
+loop too, and sent from a thread.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import Final
+from typing import Final, Self
 
 from opentelemetry.exporter.prometheus import PrometheusMetricReader
 from opentelemetry.metrics import Meter
@@ -19,7 +19,9 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader, MetricExporte
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
+from services.shared.runtime.graphite import Graphite
 from services.shared.runtime.process import await_free
+from services.shared.runtime.settings import METRICS_EXPORTERS, ServiceSettings, load_exporter
 from services.shared.runtime.tracing import resource_of
 
 _READ_TIMEOUT_S: Final = 5.0
@@ -29,9 +31,17 @@ _FRESH_S: Final = 0.2
 class Metrics:
     """The instruments of one process, and the HTTP listener for them."""
 
-    def __init__(self, exporter: MetricExporter | None = None, *, service: str = "", node: str = "") -> None:
-        """Create the registry, with the metrics of the process itself (memory, files, CPU), sent by an exporter."""
+    def __init__(
+        self,
+        exporter: MetricExporter | None = None,
+        graphite: Graphite | None = None,
+        *,
+        service: str = "",
+        node: str = "",
+    ) -> None:
+        """Create the registry, with the metrics of the process itself (memory, files, CPU)."""
         self._exporter = exporter
+        self._graphite = graphite
         self._gathered = None if exporter is None else InMemoryMetricReader()
         self._registry = CollectorRegistry()
         ProcessCollector(namespace=f"primacy_{service}" if service else "", registry=self._registry)
@@ -40,6 +50,14 @@ class Metrics:
         self._provider = MeterProvider(metric_readers=readers, resource=resource_of(service, node))
         self._server: asyncio.Server | None = None
         self._told, self._told_until_s = b"", 0.0
+
+    @classmethod
+    def of(cls, settings: ServiceSettings, service: str) -> Self:
+        """Return the metrics of a service, for the receivers in its settings."""
+        exporter = load_exporter(METRICS_EXPORTERS, settings.metrics_exporter) if settings.metrics_exporter else None
+        address, prefix = settings.metrics_graphite, settings.metrics_graphite_prefix
+        graphite = Graphite(address, prefix, settings.node) if address else None
+        return cls(exporter, graphite, service=service, node=settings.node)
 
     def meter(self, service: str) -> Meter:
         """Return the meter that creates the instruments of a service."""
@@ -64,15 +82,17 @@ class Metrics:
         return int(self._server.sockets[0].getsockname()[1])
 
     async def push(self, every_s: float) -> None:
-        """Send all metrics periodically until cancelled; return at once if there is no exporter."""
-        if self._exporter is None or self._gathered is None:
-            return
-        while True:
+        """Send all metrics periodically until cancelled; return at once if there is no receiver.
+
+        A failure is logged, and the next attempt sends all metrics again.
+        """
+        while self._exporter is not None or self._graphite is not None:
             await asyncio.sleep(every_s)
-            data = self._gathered.get_metrics_data()
-            if data is not None:
-                # The exporter logs a failure; the next attempt sends all metrics again.
+            data = None if self._gathered is None else self._gathered.get_metrics_data()
+            if self._exporter is not None and data is not None:
                 await asyncio.to_thread(self._exporter.export, data, every_s * 1e3)
+            if self._graphite is not None:
+                await asyncio.to_thread(self._graphite.send, list(self._registry.collect()))
 
     def close(self) -> None:
         """Stop serving."""

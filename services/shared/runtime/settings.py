@@ -191,6 +191,10 @@ class ServiceSettings(BaseSettings):
     metrics_exporter: MetricsExporter = ""
     """Name of an OpenTelemetry exporter for metrics (`otlp_proto_grpc`, `console`), which reads its own settings,
     such as `OTEL_EXPORTER_OTLP_ENDPOINT`; empty = none."""
+    metrics_graphite: OptionalHostPort = ""
+    """`HOST:PORT` of Graphite's plaintext receiver, usually port 2003, which then gets all metrics; empty = none."""
+    metrics_graphite_prefix: str = Field(default="primacy", pattern=r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$")
+    """Start of the paths in Graphite; the name of the node follows."""
     spans_exporter: Exporter = ""
     """Name of an installed OpenTelemetry exporter for the spans of traced calls (`otlp_proto_grpc`, `console`),
     which reads its own settings; empty = none."""
@@ -235,6 +239,11 @@ class ServiceSettings(BaseSettings):
     def store_of(self, service: Service) -> str:
         """Return the URL of the database of the service that has these settings."""
         return self.store_url or f"sqlite:///{self.data_dir / service.label}.db"
+
+    @property
+    def has_metrics(self) -> bool:
+        """Whether this service serves or sends metrics."""
+        return bool(self.metrics_listen or self.metrics_exporter or self.metrics_graphite)
 
     @property
     def tls_enabled(self) -> bool:

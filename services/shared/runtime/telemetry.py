@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import grpc
 from opentelemetry.metrics import Meter, NoOpMeter, Observation
 
-from services.shared.runtime.settings import EXPORTERS, METRICS_EXPORTERS, ServiceSettings, load_exporter
+from services.shared.runtime.settings import EXPORTERS, ServiceSettings, load_exporter
 
 if TYPE_CHECKING:
     from services.shared.runtime.metrics import Metrics
@@ -47,12 +47,11 @@ def tracing_of(settings: ServiceSettings, service: str) -> Tracing | None:
 
 
 def _metrics_of(settings: ServiceSettings, service: str) -> Metrics | None:
-    if not (settings.metrics_listen or settings.metrics_exporter):
+    if not settings.has_metrics:
         return None
     from services.shared.runtime.metrics import Metrics
 
-    exporter = load_exporter(METRICS_EXPORTERS, settings.metrics_exporter) if settings.metrics_exporter else None
-    return Metrics(exporter, service=service, node=settings.node)
+    return Metrics.of(settings, service)
 
 
 class Telemetry:
@@ -80,7 +79,7 @@ class Telemetry:
             raise OSError(f"cannot serve metrics on {address}: {error.strerror or error}") from None
 
     async def run(self) -> None:
-        """Send the metrics periodically until cancelled; return at once if there is no exporter."""
+        """Send the metrics periodically until cancelled; return at once if there is no receiver."""
         if self._metrics is not None:
             await self._metrics.push(self._settings.metrics_interval.total_seconds())
 

@@ -10,6 +10,7 @@ from primacy.consensus.v1 import lease_pb2 as pb
 from lab.eventually import eventually
 from lab.nodes.consensus_group import LEASE, consensus_group, new_id
 from lab.nodes.receivers import Figures, Spans, otlp_receiver
+from lab.stores import Carbon
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 
@@ -59,3 +60,15 @@ async def test_collector_gets_spans_and_metrics_over_otlp(tmp_path: Path) -> Non
             return "propose" in spans.names and "primacy.consensus.is_leader" in figures.names
 
         await eventually(arrived, within=30, message=lambda: f"{spans.names} {figures.names} {member.output[-2000:]}")
+
+
+async def test_carbon_stores_the_metrics(tmp_path: Path) -> None:
+    async with Carbon(tmp_path) as carbon:
+        address = carbon.address.removeprefix("carbon://")
+        options = {"metrics_graphite": address, "metrics_graphite_prefix": "db.ha", "metrics_interval": "1s"}
+        async with consensus_group(tmp_path, 1, extra={**options, "profile": "wan"}) as group:
+            member = group.member(1)
+            member.start()
+            await group.leader(within=60)
+            series = "db.ha.node1.primacy_consensus_is_leader"
+            await eventually(lambda: 1 in carbon.values(series), within=30, message=lambda: member.output[-2000:])

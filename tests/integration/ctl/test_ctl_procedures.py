@@ -123,7 +123,7 @@ class Application:
         start = len(self.proxy.log)
         yield
         await self.reaches(primary)
-        assert "shop_primary" not in self.proxy.log[start:]
+        assert "Server shop_primary/" not in self.proxy.log[start:]
 
 
 @pytest.fixture
@@ -252,7 +252,9 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
         failover = await node.run("failover", "shop", "--to", fleet["r1"].endpoint, "--timeout", "1m")
         assert failover.code in (0, 5), failover
         await application.reaches(fleet["r1"])
-        assert f"shop_primary/{fleet['p'].endpoint} is going DOWN" in application.proxy.log, "`undisturbed` reads this"
+        assert f"Server shop_primary/{fleet['p'].endpoint} is going DOWN" in application.proxy.log, (
+            "`undisturbed` reads this"
+        )
 
 
 @pytest.mark.mysql

@@ -117,7 +117,7 @@ async def _site(host: str = HOST, source: PackageSource = SOURCE) -> AsyncIterat
         yield _Site(servers, nodes, running, ports, proxy, entry + 2, directory / "routes", writer, reader)
 
 
-async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_another_one() -> None:
+async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_another_one_or_writes_are_closed() -> None:
     async with _site() as site:
         (old, new, _), node = site.servers, site.nodes[1]
         await site.reader.moves_to(new)
@@ -126,6 +126,18 @@ async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_anoth
         node.fail_over(new)
         await site.writer.moves_to(None)
         await site.writer.stays_on(None, 0.3)
+        await eventually(lambda: f"{CLUSTER}_primary/<NOSRV>" in site.proxy.log, within=20)
+        node.publish(new, 2)
+        await site.writer.moves_to(new)
+
+        # One gateway that reports closed writes outranks the other. Reads continue.
+        site.nodes[0].publish(new, 2)
+        node.publish(new, 2, writes_closed=True)
+        await site.writer.moves_to(None)
+        await site.writer.stays_on(None, 0.3)
+        await site.reader.close()
+        await eventually(site.reader.reaches, within=20)
+        await eventually(lambda: " c1 2 doubtful " in site.state_file.read_text(), within=20, retry_on=OSError)
         node.publish(new, 2)
         await site.writer.moves_to(new)
 

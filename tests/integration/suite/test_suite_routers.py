@@ -74,7 +74,8 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
         async with haproxy_of(suite, fleet, token_file=token_file) as (proxy, cluster, _):
             await _await_route(proxy, cluster, fleet["p"])
             await operator.run("access token revoke haproxy --reason test")
-            await eventually(lambda: proxy.log.count(" 401 ") >= 3, within=30, message=lambda: proxy.log)
+            refusal = re.compile(r"gateway (\w+): \S+ 401 ")
+            await eventually(lambda: len(set(refusal.findall(proxy.log))) == 3, within=30, message=lambda: proxy.log)
 
             for command in ("switchover shop", "switchover shop --plan", "drain {p}", "roll shop -- false"):
                 output = await _output(operator, command, code=1)

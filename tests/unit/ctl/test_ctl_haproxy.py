@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from lab.nodes.command_line import primacy
-from services.ctl.views.haproxy import STATE_FILE, Gateways, RoutedCluster, configuration
+from services.ctl.views.haproxy import STATE_FILE, USER, Gateways, RoutedCluster, configuration
 
 EXAMPLE = Path(__file__).parents[3] / "examples/haproxy/haproxy.cfg"
 GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)
@@ -13,7 +13,7 @@ GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)
 
 def made(name: str = "shop", gateways: Gateways = GATEWAYS, hosts: tuple[str, ...] = ("db1", "db2", "db3")) -> str:
     cluster = RoutedCluster(name, tuple((host, 3306) for host in hosts))
-    return configuration(gateways, [cluster], "127.0.0.1:3306", "10s", STATE_FILE)
+    return configuration(gateways, [cluster], "127.0.0.1:3306", "10s", STATE_FILE, user=USER)
 
 
 def test_example_is_what_the_command_prints() -> None:
@@ -33,7 +33,8 @@ def test_gateways_with_tls_are_verified() -> None:
 
 
 async def test_named_gateways_need_no_node_and_are_followed_in_dns() -> None:
-    done = await primacy("router", "haproxy", "shop", "--gateway", "a.db:14056", "--gateway", "b.db:14056")
+    done = await primacy("router", "haproxy", "shop", "--gateway", "a.db:14056", "--gateway", "b.db:14056", "--user=")
     assert done.code == 0, done.err
+    assert "\n    user " not in done.out
     assert "server node2 b.db:14056 resolvers gateways\n" in done.out
     assert "\nresolvers gateways\n" in done.out

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import threading
 
 import pytest
 from opentelemetry.metrics import CallbackOptions, Observation
+from prometheus_client.core import GaugeMetricFamily
 
+from lab.eventually import eventually
+from services.shared.runtime.graphite import Graphite
 from services.shared.runtime.metrics import Metrics
 
 
@@ -83,3 +88,30 @@ async def test_many_scrapes_cost_as_much_as_one() -> None:
         metrics.close()
     assert all(b"primacy_test_size" in answer for answer in answers)
     assert looks < 10
+
+
+def test_graphite_gets_paths_without_empty_parts() -> None:
+    lag = GaugeMetricFamily("primacy_test_lag", "", labels=["server", "channel"])
+    lag.add_metric(["db1.example:3306", ""], 3)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        Graphite(f"127.0.0.1:{listener.getsockname()[1]}", "primacy", "a.dc1").send([lag])
+        with listener.accept()[0] as connection, connection.makefile() as received:
+            assert received.read().startswith("primacy.a_dc1.primacy_test_lag.server.db1_example_3306 3.0 ")
+
+
+async def test_unreachable_graphite_is_logged_once_and_tried_again(caplog: pytest.LogCaptureFixture) -> None:
+    readers: list[threading.Thread] = []
+
+    def observe(_: CallbackOptions) -> list[Observation]:
+        readers.append(threading.current_thread())
+        return [Observation(3)]
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        metrics = Metrics(graphite=Graphite(f"127.0.0.1:{closed.getsockname()[1]}", "primacy", "a"))
+        metrics.meter("test").create_observable_gauge("primacy_test_lag", callbacks=[observe])
+        pushing = asyncio.create_task(metrics.push(0.01))
+        await eventually(lambda: len(readers) > 3, within=20)
+        pushing.cancel()
+    assert caplog.messages == ["metrics.not_sent"]
+    assert set(readers) == {threading.current_thread()}, "instruments have no locks"

@@ -54,7 +54,11 @@ type Primary struct {
 	// Port of `endpoint`.
 	Port uint32 `protobuf:"varint,12,opt,name=port,proto3" json:"port,omitempty"`
 	// Present while a switchover asks clients to start no transaction on this primary.
-	Drain         *Drain `protobuf:"bytes,13,opt,name=drain,proto3" json:"drain,omitempty"`
+	Drain *Drain `protobuf:"bytes,13,opt,name=drain,proto3" json:"drain,omitempty"`
+	// The parts of a cluster that has a standby, by name; otherwise empty. Each name also finds this entry.
+	Subclusters []*Subcluster `protobuf:"bytes,14,rep,name=subclusters,proto3" json:"subclusters,omitempty"`
+	// An operator has closed the writes of the cluster: this server is read-only, and routers send it no writes.
+	WritesClosed  bool `protobuf:"varint,15,opt,name=writes_closed,json=writesClosed,proto3" json:"writes_closed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -180,6 +184,84 @@ func (x *Primary) GetDrain() *Drain {
 	return nil
 }
 
+func (x *Primary) GetSubclusters() []*Subcluster {
+	if x != nil {
+		return x.Subclusters
+	}
+	return nil
+}
+
+func (x *Primary) GetWritesClosed() bool {
+	if x != nil {
+		return x.WritesClosed
+	}
+	return false
+}
+
+// A named part of a cluster, usually its servers in one region.
+type Subcluster struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Its members (`host:port`).
+	Endpoints []string `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// The primary is in another subcluster.
+	Standby       bool `protobuf:"varint,3,opt,name=standby,proto3" json:"standby,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Subcluster) Reset() {
+	*x = Subcluster{}
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Subcluster) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Subcluster) ProtoMessage() {}
+
+func (x *Subcluster) ProtoReflect() protoreflect.Message {
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Subcluster.ProtoReflect.Descriptor instead.
+func (*Subcluster) Descriptor() ([]byte, []int) {
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Subcluster) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Subcluster) GetEndpoints() []string {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *Subcluster) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
+}
+
 // Advice to clients before a switchover blocks writes: finish open transactions, and let new ones wait until an entry
 // without a drain arrives, at most for `remaining`. The server may close idle connections meanwhile, also if the epoch
 // stays the same. Safety never depends on it.
@@ -197,7 +279,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[1]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -209,7 +291,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[1]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -222,7 +304,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{1}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Drain) GetLogIndex() uint64 {
@@ -261,7 +343,7 @@ type FormerPrimary struct {
 
 func (x *FormerPrimary) Reset() {
 	*x = FormerPrimary{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[2]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -273,7 +355,7 @@ func (x *FormerPrimary) String() string {
 func (*FormerPrimary) ProtoMessage() {}
 
 func (x *FormerPrimary) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[2]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -286,7 +368,7 @@ func (x *FormerPrimary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FormerPrimary.ProtoReflect.Descriptor instead.
 func (*FormerPrimary) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{2}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FormerPrimary) GetEndpoint() string {
@@ -323,7 +405,7 @@ type GetPrimaryRequest struct {
 
 func (x *GetPrimaryRequest) Reset() {
 	*x = GetPrimaryRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[3]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -335,7 +417,7 @@ func (x *GetPrimaryRequest) String() string {
 func (*GetPrimaryRequest) ProtoMessage() {}
 
 func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[3]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -348,7 +430,7 @@ func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryRequest.ProtoReflect.Descriptor instead.
 func (*GetPrimaryRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{3}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetPrimaryRequest) GetCluster() string {
@@ -378,7 +460,7 @@ type GetPrimaryResponse struct {
 
 func (x *GetPrimaryResponse) Reset() {
 	*x = GetPrimaryResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[4]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -390,7 +472,7 @@ func (x *GetPrimaryResponse) String() string {
 func (*GetPrimaryResponse) ProtoMessage() {}
 
 func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[4]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -403,7 +485,7 @@ func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryResponse.ProtoReflect.Descriptor instead.
 func (*GetPrimaryResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{4}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetPrimaryResponse) GetPrimary() *Primary {
@@ -432,7 +514,7 @@ type WatchPrimaryRequest struct {
 
 func (x *WatchPrimaryRequest) Reset() {
 	*x = WatchPrimaryRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[5]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -444,7 +526,7 @@ func (x *WatchPrimaryRequest) String() string {
 func (*WatchPrimaryRequest) ProtoMessage() {}
 
 func (x *WatchPrimaryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[5]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -457,7 +539,7 @@ func (x *WatchPrimaryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimaryRequest.ProtoReflect.Descriptor instead.
 func (*WatchPrimaryRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{5}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WatchPrimaryRequest) GetCluster() string {
@@ -482,7 +564,7 @@ type WatchPrimaryResponse struct {
 
 func (x *WatchPrimaryResponse) Reset() {
 	*x = WatchPrimaryResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[6]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +576,7 @@ func (x *WatchPrimaryResponse) String() string {
 func (*WatchPrimaryResponse) ProtoMessage() {}
 
 func (x *WatchPrimaryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[6]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +589,7 @@ func (x *WatchPrimaryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimaryResponse.ProtoReflect.Descriptor instead.
 func (*WatchPrimaryResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{6}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WatchPrimaryResponse) GetPrimary() *Primary {
@@ -544,7 +626,7 @@ type ListPrimariesRequest struct {
 
 func (x *ListPrimariesRequest) Reset() {
 	*x = ListPrimariesRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[7]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -556,7 +638,7 @@ func (x *ListPrimariesRequest) String() string {
 func (*ListPrimariesRequest) ProtoMessage() {}
 
 func (x *ListPrimariesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[7]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -569,7 +651,7 @@ func (x *ListPrimariesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPrimariesRequest.ProtoReflect.Descriptor instead.
 func (*ListPrimariesRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{7}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListPrimariesRequest) GetPageSize() uint32 {
@@ -601,7 +683,7 @@ type ListPrimariesResponse struct {
 
 func (x *ListPrimariesResponse) Reset() {
 	*x = ListPrimariesResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[8]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +695,7 @@ func (x *ListPrimariesResponse) String() string {
 func (*ListPrimariesResponse) ProtoMessage() {}
 
 func (x *ListPrimariesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[8]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +708,7 @@ func (x *ListPrimariesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPrimariesResponse.ProtoReflect.Descriptor instead.
 func (*ListPrimariesResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{8}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListPrimariesResponse) GetPrimaries() []*Primary {
@@ -659,7 +741,7 @@ type WatchPrimariesRequest struct {
 
 func (x *WatchPrimariesRequest) Reset() {
 	*x = WatchPrimariesRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[9]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +753,7 @@ func (x *WatchPrimariesRequest) String() string {
 func (*WatchPrimariesRequest) ProtoMessage() {}
 
 func (x *WatchPrimariesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[9]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +766,7 @@ func (x *WatchPrimariesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimariesRequest.ProtoReflect.Descriptor instead.
 func (*WatchPrimariesRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{9}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{10}
 }
 
 // Response of `WatchPrimaries`.
@@ -697,14 +779,16 @@ type WatchPrimariesResponse struct {
 	// Time since the responding member's last contact with a leader; if it is long, the directory may be outdated.
 	Staleness *durationpb.Duration `protobuf:"bytes,3,opt,name=staleness,proto3" json:"staleness,omitempty"`
 	// The responding node has lost contact with the leader, so the entries may be outdated: prefer another node.
-	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Clusters that have become a standby of another one, and so have no entry of their own.
+	RemovedClusterIds []string `protobuf:"bytes,5,rep,name=removed_cluster_ids,json=removedClusterIds,proto3" json:"removed_cluster_ids,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *WatchPrimariesResponse) Reset() {
 	*x = WatchPrimariesResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[10]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +800,7 @@ func (x *WatchPrimariesResponse) String() string {
 func (*WatchPrimariesResponse) ProtoMessage() {}
 
 func (x *WatchPrimariesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[10]
+	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +813,7 @@ func (x *WatchPrimariesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimariesResponse.ProtoReflect.Descriptor instead.
 func (*WatchPrimariesResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{10}
+	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WatchPrimariesResponse) GetRevision() uint64 {
@@ -760,11 +844,18 @@ func (x *WatchPrimariesResponse) GetStale() bool {
 	return false
 }
 
+func (x *WatchPrimariesResponse) GetRemovedClusterIds() []string {
+	if x != nil {
+		return x.RemovedClusterIds
+	}
+	return nil
+}
+
 var File_primacy_consensus_v1_primary_proto protoreflect.FileDescriptor
 
 const file_primacy_consensus_v1_primary_proto_rawDesc = "" +
 	"\n" +
-	"\"primacy/consensus/v1/primary.proto\x12\x14primacy.consensus.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf\x03\n" +
+	"\"primacy/consensus/v1/primary.proto\x12\x14primacy.consensus.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8\x04\n" +
 	"\aPrimary\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -782,7 +873,14 @@ const file_primacy_consensus_v1_primary_proto_rawDesc = "" +
 	" \x01(\tR\x0epublishedAlias\x12\x12\n" +
 	"\x04host\x18\v \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\f \x01(\rR\x04port\x121\n" +
-	"\x05drain\x18\r \x01(\v2\x1b.primacy.consensus.v1.DrainR\x05drain\"\x94\x01\n" +
+	"\x05drain\x18\r \x01(\v2\x1b.primacy.consensus.v1.DrainR\x05drain\x12B\n" +
+	"\vsubclusters\x18\x0e \x03(\v2 .primacy.consensus.v1.SubclusterR\vsubclusters\x12#\n" +
+	"\rwrites_closed\x18\x0f \x01(\bR\fwritesClosed\"X\n" +
+	"\n" +
+	"Subcluster\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tendpoints\x18\x02 \x03(\tR\tendpoints\x12\x18\n" +
+	"\astandby\x18\x03 \x01(\bR\astandby\"\x94\x01\n" +
 	"\x05Drain\x12\x1b\n" +
 	"\tlog_index\x18\x01 \x01(\x04R\blogIndex\x125\n" +
 	"\bend_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x127\n" +
@@ -813,12 +911,13 @@ const file_primacy_consensus_v1_primary_proto_rawDesc = "" +
 	"\tprimaries\x18\x01 \x03(\v2\x1d.primacy.consensus.v1.PrimaryR\tprimaries\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\"\x17\n" +
-	"\x15WatchPrimariesRequest\"\xbc\x01\n" +
+	"\x15WatchPrimariesRequest\"\xec\x01\n" +
 	"\x16WatchPrimariesResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x127\n" +
 	"\achanged\x18\x02 \x03(\v2\x1d.primacy.consensus.v1.PrimaryR\achanged\x127\n" +
 	"\tstaleness\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\tstaleness\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale2\xc7\x03\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\x12.\n" +
+	"\x13removed_cluster_ids\x18\x05 \x03(\tR\x11removedClusterIds2\xc7\x03\n" +
 	"\x0ePrimaryService\x12d\n" +
 	"\n" +
 	"GetPrimary\x12'.primacy.consensus.v1.GetPrimaryRequest\x1a(.primacy.consensus.v1.GetPrimaryResponse\"\x03\x90\x02\x01\x12l\n" +
@@ -838,47 +937,49 @@ func file_primacy_consensus_v1_primary_proto_rawDescGZIP() []byte {
 	return file_primacy_consensus_v1_primary_proto_rawDescData
 }
 
-var file_primacy_consensus_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_primacy_consensus_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_primacy_consensus_v1_primary_proto_goTypes = []any{
 	(*Primary)(nil),                // 0: primacy.consensus.v1.Primary
-	(*Drain)(nil),                  // 1: primacy.consensus.v1.Drain
-	(*FormerPrimary)(nil),          // 2: primacy.consensus.v1.FormerPrimary
-	(*GetPrimaryRequest)(nil),      // 3: primacy.consensus.v1.GetPrimaryRequest
-	(*GetPrimaryResponse)(nil),     // 4: primacy.consensus.v1.GetPrimaryResponse
-	(*WatchPrimaryRequest)(nil),    // 5: primacy.consensus.v1.WatchPrimaryRequest
-	(*WatchPrimaryResponse)(nil),   // 6: primacy.consensus.v1.WatchPrimaryResponse
-	(*ListPrimariesRequest)(nil),   // 7: primacy.consensus.v1.ListPrimariesRequest
-	(*ListPrimariesResponse)(nil),  // 8: primacy.consensus.v1.ListPrimariesResponse
-	(*WatchPrimariesRequest)(nil),  // 9: primacy.consensus.v1.WatchPrimariesRequest
-	(*WatchPrimariesResponse)(nil), // 10: primacy.consensus.v1.WatchPrimariesResponse
-	(*timestamppb.Timestamp)(nil),  // 11: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 12: google.protobuf.Duration
+	(*Subcluster)(nil),             // 1: primacy.consensus.v1.Subcluster
+	(*Drain)(nil),                  // 2: primacy.consensus.v1.Drain
+	(*FormerPrimary)(nil),          // 3: primacy.consensus.v1.FormerPrimary
+	(*GetPrimaryRequest)(nil),      // 4: primacy.consensus.v1.GetPrimaryRequest
+	(*GetPrimaryResponse)(nil),     // 5: primacy.consensus.v1.GetPrimaryResponse
+	(*WatchPrimaryRequest)(nil),    // 6: primacy.consensus.v1.WatchPrimaryRequest
+	(*WatchPrimaryResponse)(nil),   // 7: primacy.consensus.v1.WatchPrimaryResponse
+	(*ListPrimariesRequest)(nil),   // 8: primacy.consensus.v1.ListPrimariesRequest
+	(*ListPrimariesResponse)(nil),  // 9: primacy.consensus.v1.ListPrimariesResponse
+	(*WatchPrimariesRequest)(nil),  // 10: primacy.consensus.v1.WatchPrimariesRequest
+	(*WatchPrimariesResponse)(nil), // 11: primacy.consensus.v1.WatchPrimariesResponse
+	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 13: google.protobuf.Duration
 }
 var file_primacy_consensus_v1_primary_proto_depIdxs = []int32{
-	11, // 0: primacy.consensus.v1.Primary.publish_time:type_name -> google.protobuf.Timestamp
-	2,  // 1: primacy.consensus.v1.Primary.former:type_name -> primacy.consensus.v1.FormerPrimary
-	1,  // 2: primacy.consensus.v1.Primary.drain:type_name -> primacy.consensus.v1.Drain
-	11, // 3: primacy.consensus.v1.Drain.end_time:type_name -> google.protobuf.Timestamp
-	12, // 4: primacy.consensus.v1.Drain.remaining:type_name -> google.protobuf.Duration
-	0,  // 5: primacy.consensus.v1.GetPrimaryResponse.primary:type_name -> primacy.consensus.v1.Primary
-	12, // 6: primacy.consensus.v1.GetPrimaryResponse.staleness:type_name -> google.protobuf.Duration
-	0,  // 7: primacy.consensus.v1.WatchPrimaryResponse.primary:type_name -> primacy.consensus.v1.Primary
-	0,  // 8: primacy.consensus.v1.ListPrimariesResponse.primaries:type_name -> primacy.consensus.v1.Primary
-	0,  // 9: primacy.consensus.v1.WatchPrimariesResponse.changed:type_name -> primacy.consensus.v1.Primary
-	12, // 10: primacy.consensus.v1.WatchPrimariesResponse.staleness:type_name -> google.protobuf.Duration
-	3,  // 11: primacy.consensus.v1.PrimaryService.GetPrimary:input_type -> primacy.consensus.v1.GetPrimaryRequest
-	5,  // 12: primacy.consensus.v1.PrimaryService.WatchPrimary:input_type -> primacy.consensus.v1.WatchPrimaryRequest
-	7,  // 13: primacy.consensus.v1.PrimaryService.ListPrimaries:input_type -> primacy.consensus.v1.ListPrimariesRequest
-	9,  // 14: primacy.consensus.v1.PrimaryService.WatchPrimaries:input_type -> primacy.consensus.v1.WatchPrimariesRequest
-	4,  // 15: primacy.consensus.v1.PrimaryService.GetPrimary:output_type -> primacy.consensus.v1.GetPrimaryResponse
-	6,  // 16: primacy.consensus.v1.PrimaryService.WatchPrimary:output_type -> primacy.consensus.v1.WatchPrimaryResponse
-	8,  // 17: primacy.consensus.v1.PrimaryService.ListPrimaries:output_type -> primacy.consensus.v1.ListPrimariesResponse
-	10, // 18: primacy.consensus.v1.PrimaryService.WatchPrimaries:output_type -> primacy.consensus.v1.WatchPrimariesResponse
-	15, // [15:19] is the sub-list for method output_type
-	11, // [11:15] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	12, // 0: primacy.consensus.v1.Primary.publish_time:type_name -> google.protobuf.Timestamp
+	3,  // 1: primacy.consensus.v1.Primary.former:type_name -> primacy.consensus.v1.FormerPrimary
+	2,  // 2: primacy.consensus.v1.Primary.drain:type_name -> primacy.consensus.v1.Drain
+	1,  // 3: primacy.consensus.v1.Primary.subclusters:type_name -> primacy.consensus.v1.Subcluster
+	12, // 4: primacy.consensus.v1.Drain.end_time:type_name -> google.protobuf.Timestamp
+	13, // 5: primacy.consensus.v1.Drain.remaining:type_name -> google.protobuf.Duration
+	0,  // 6: primacy.consensus.v1.GetPrimaryResponse.primary:type_name -> primacy.consensus.v1.Primary
+	13, // 7: primacy.consensus.v1.GetPrimaryResponse.staleness:type_name -> google.protobuf.Duration
+	0,  // 8: primacy.consensus.v1.WatchPrimaryResponse.primary:type_name -> primacy.consensus.v1.Primary
+	0,  // 9: primacy.consensus.v1.ListPrimariesResponse.primaries:type_name -> primacy.consensus.v1.Primary
+	0,  // 10: primacy.consensus.v1.WatchPrimariesResponse.changed:type_name -> primacy.consensus.v1.Primary
+	13, // 11: primacy.consensus.v1.WatchPrimariesResponse.staleness:type_name -> google.protobuf.Duration
+	4,  // 12: primacy.consensus.v1.PrimaryService.GetPrimary:input_type -> primacy.consensus.v1.GetPrimaryRequest
+	6,  // 13: primacy.consensus.v1.PrimaryService.WatchPrimary:input_type -> primacy.consensus.v1.WatchPrimaryRequest
+	8,  // 14: primacy.consensus.v1.PrimaryService.ListPrimaries:input_type -> primacy.consensus.v1.ListPrimariesRequest
+	10, // 15: primacy.consensus.v1.PrimaryService.WatchPrimaries:input_type -> primacy.consensus.v1.WatchPrimariesRequest
+	5,  // 16: primacy.consensus.v1.PrimaryService.GetPrimary:output_type -> primacy.consensus.v1.GetPrimaryResponse
+	7,  // 17: primacy.consensus.v1.PrimaryService.WatchPrimary:output_type -> primacy.consensus.v1.WatchPrimaryResponse
+	9,  // 18: primacy.consensus.v1.PrimaryService.ListPrimaries:output_type -> primacy.consensus.v1.ListPrimariesResponse
+	11, // 19: primacy.consensus.v1.PrimaryService.WatchPrimaries:output_type -> primacy.consensus.v1.WatchPrimariesResponse
+	16, // [16:20] is the sub-list for method output_type
+	12, // [12:16] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_primacy_consensus_v1_primary_proto_init() }
@@ -892,7 +993,7 @@ func file_primacy_consensus_v1_primary_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_primacy_consensus_v1_primary_proto_rawDesc), len(file_primacy_consensus_v1_primary_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
