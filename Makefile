@@ -232,7 +232,7 @@ packages: setup $(NFPM) ## Build the .deb, the .rpm and the wheels into dist/, a
 	  docker build --quiet --build-arg PYTHON_IMAGE --tag $$image .; \
 	else echo "no image was built: no Docker engine is running"; fi
 
-test-install: setup default-lab $(NFPM) ## Follow the installation page on three Debian systems, then fail over, reboot, upgrade and remove; as root
+test-install: setup default-lab $(NFPM) ## Follow the installation page on four Debian systems, then fail over, reboot, upgrade and remove; as root
 	@rm -rf build/test-install
 	@$(PYTHON) -m deploy.packages build/test-install --nfpm $(NFPM) --formats deb --releases 1 2 --compression none
 	@$(PYTHON) -m tests.install build/test-install/*.deb

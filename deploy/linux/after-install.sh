@@ -16,8 +16,8 @@ if [ -d /run/systemd/system ]; then
 fi
 
 if [ ! -e /etc/primacy/primacy.toml ]; then
-    [ -e /etc/primacy-agent/agent.toml ] ||
-        echo "Next: 'primacy init' on the first node, 'primacy join' on each further one, 'primacy agent join' on a database host."
+    [ -e /etc/primacy-agent/agent.toml ] || [ -e /etc/haproxy/primacy.lua ] ||
+        echo "Next: 'primacy init' on the first node, 'primacy join' on each further one, 'primacy agent join' on a database host, 'primacy router join' on an application host."
 elif [ -d /run/systemd/system ] && ! systemctl is-active --quiet primacy.target; then
     echo "This node is not running. To start it: systemctl enable --now primacy.target"
 fi

@@ -34,6 +34,13 @@ contents:
   - {src: docs/how-to, dst: /usr/share/doc/primacy/docs/how-to, type: tree}
   - {src: docs/concepts, dst: /usr/share/doc/primacy/docs/concepts, type: tree}
   - {src: "docs/reference/*.md", dst: /usr/share/doc/primacy/docs/reference/}
+  # The files that those pages tell the reader to use.
+  - {src: examples/ansible/patch.yml, dst: /usr/share/doc/primacy/examples/ansible/patch.yml}
+  - {src: examples/dns/nsupdate.sh, dst: /usr/share/doc/primacy/examples/dns/nsupdate.sh}
+  - {src: examples/haproxy/haproxy.cfg, dst: /usr/share/doc/primacy/examples/haproxy/haproxy.cfg}
+  - {src: examples/hikari/Write.java, dst: /usr/share/doc/primacy/examples/hikari/Write.java}
+  - {src: examples/rebuild/mariadb-backup.sh, dst: /usr/share/doc/primacy/examples/rebuild/mariadb-backup.sh}
+  - {src: compose/observability, dst: /usr/share/doc/primacy/compose/observability, type: tree}
   - {src: LICENSE, dst: /usr/share/doc/primacy/copyright, packager: deb}
   - {src: LICENSE, dst: /usr/share/licenses/primacy/LICENSE, type: license, packager: rpm}
   # The included OpenSSL trusts the authorities of the system.

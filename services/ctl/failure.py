@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import enum
+import os
 from collections.abc import Mapping
 from typing import Final
 
 import grpc
 
 from services.shared.runtime.status import RemoteError
+from services.shared.runtime.values import config_path, is_loopback
 
 
 class Exit(enum.IntEnum):
@@ -72,7 +74,6 @@ _NEXT_STEPS: Final[Mapping[str, str]] = {
 
 _CODE_STEPS: Final[Mapping[grpc.StatusCode, str]] = {
     grpc.StatusCode.DEADLINE_EXCEEDED: "see `primacy status --full`, or increase --timeout",
-    grpc.StatusCode.UNAVAILABLE: "start a node with `primacy up`, or specify others with --nodes or PRIMACY_NODES",
     grpc.StatusCode.UNIMPLEMENTED: "the node runs another version, or another program listens there",
     grpc.StatusCode.INTERNAL: "see the log of that service",
     grpc.StatusCode.UNKNOWN: "see the log of that service",
@@ -87,7 +88,7 @@ def exit_code_of(code: grpc.StatusCode) -> Exit:
 def describe(where: str, error: RemoteError) -> CtlError:
     """Return the user's error for a failed call to `where`: what happened, and what to do next."""
     exit_code = Exit.REFUSED if error.reason == "NOT_PUBLIC" else exit_code_of(error.code)
-    return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code, error.reason)
+    return CtlError(f"{where}: {_error_text(error)}{_next_step(where, error)}", exit_code, error.reason)
 
 
 def delay_text(where: str, error: RemoteError) -> str:
@@ -119,11 +120,20 @@ def _error_text(error: RemoteError) -> str:
             return error.message or error.code.name
 
 
-def _next_step(error: RemoteError) -> str:
+def _next_step(where: str, error: RemoteError) -> str:
     if not error.reason and _hung_up(error):
         return (
             "; if the node has stopped, start it, and see `primacy history` for work that had begun"
             "; if it uses TLS, set PRIMACY_CTL_TLS_CERT_FILE, _TLS_KEY_FILE and _TLS_CA_FILE"
         )
+    if not error.reason and error.code is grpc.StatusCode.UNAVAILABLE:
+        return f"; {_how_to_start(where.rpartition(' ')[2])}, or specify others with --nodes or PRIMACY_NODES"
     step = _NEXT_STEPS.get(error.reason) if error.reason else _CODE_STEPS.get(error.code)
     return f"; {step}" if step else ""
+
+
+def _how_to_start(endpoint: str) -> str:
+    """Return the advice for a silent service. `primacy up` beside an installed node would start a second group."""
+    if is_loopback(endpoint) and config_path(os.environ) is None:
+        return "start a node with `primacy up`"
+    return "check that node (with the package: `systemctl status 'primacy@*'` on its host)"

@@ -23,8 +23,8 @@ from services.gateway import wrong_tokens
 from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
 from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id, signer_record
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
-from services.shared.runtime.roles import Grant
+from services.shared.runtime.enrollment import KEY_REFUSED, ROUTER, Enrollment, EnrollmentRequest, secret_digest
+from services.shared.runtime.roles import Grant, Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
 from services.shared.runtime.trust import member_id_of
@@ -32,6 +32,8 @@ from services.shared.runtime.trust import member_id_of
 log = logging.getLogger(__name__)
 
 _USER_LIFETIME: Final = timedelta(days=365)
+_ROUTER_LIFETIME: Final = timedelta(days=3650)
+"""HAProxy cannot renew its certificate, and stops following the primary when that expires."""
 _RENEWAL_INTERVAL_S: Final = 600.0
 _REDEEM_TIMEOUT_S: Final = 10.0
 _USED: Final = Response(403, b"the token was already used; `primacy access invite` on a node prints a new one")
@@ -111,6 +113,8 @@ class Enrollments:
                 return Enrollment(b""), {}
             if token.role == str(AGENT):
                 chain = signer.sign_agent(token.user.split(","), key, now)
+            elif token.role == ROUTER:
+                chain = signer.sign(token.user, key, now, _ROUTER_LIFETIME, (), Grant(Role.VIEWER))
             else:
                 chain = signer.sign(token.user, key, now, _USER_LIFETIME, (), Grant.of_person(token.role))
             return Enrollment(chain), {"certificate": signer.record(chain)}

@@ -156,6 +156,9 @@ class ClusterStore(Protocol):
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
         """Store the alias of a cluster in the registry; the cluster need not exist yet."""
 
+    async def set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
+        """Store the site of a server in the registry; the server need not be known yet."""
+
 
 class Monitoring(Protocol):
     """Discovery on all nodes."""

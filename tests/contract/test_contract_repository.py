@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+import yaml
 from primacy.consensus.v1 import primary_pb2
 
 from tests.contract.tools import ROOT
@@ -168,3 +169,12 @@ def test_the_tracked_go_messages_have_the_fields_of_the_contract() -> None:
     fields = [(str(field.number), field.name) for message in messages for field in message.fields]
     generated = re.findall(r'`protobuf:"\w+,(\d+),\w+,name=(\w+)', go)
     assert sorted(generated) == sorted(fields), "run `buf generate` in clients/go"
+
+
+def test_the_package_has_the_examples_to_which_its_pages_link() -> None:
+    contents = yaml.safe_load((ROOT / "deploy/linux/nfpm.yaml").read_text(encoding="utf-8"))["contents"]
+    packaged = [entry["src"] for entry in contents if entry["dst"] == f"/usr/share/doc/primacy/{entry.get('src')}"]
+    pages = "".join((ROOT / page).read_text(encoding="utf-8") for page in tracked("docs/how-to/*.md"))
+    linked = set(re.findall(r"\]\(\.\./\.\./((?:examples|compose)/[^)]+\.\w+)\)", pages))
+    assert "examples/ansible/patch.yml" in linked
+    assert [file for file in linked if not file.startswith(tuple(packaged))] == []

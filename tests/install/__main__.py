@@ -1,8 +1,8 @@
 """`python -m tests.install FIRST.deb SECOND.deb`: the life of three nodes, from empty systems to the removal.
 
-The nodes are installed from the first package by the commands of docs/how-to/install.md, and upgraded to the second by
-those of upgrade.md. The test does two things in place of the reader: it fills in the tokens, and it sends the SQL file
-to the primary with its own client.
+The nodes and a router are installed from the first package by the commands of docs/how-to/install.md. The nodes are
+upgraded to the second by those of upgrade.md. The test does two things in place of the reader: it fills in the tokens,
+and it sends the SQL file to the primary with its own client.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ from tests.install.page import Command, commands_of
 from tests.install.servers import start_servers
 
 _NODES: Final = {"db-a": "dc1", "db-b": "dc2", "db-c": "dc3"}
+_ROUTER_STEP: Final = "5. Route the application"
 _MOST_COMMANDS: Final = 3
 _MOST_LINES: Final = 10
 _WITHIN_S: Final = 300.0
 _PAUSE_S: Final = 2.0
-_TOKEN: Final = re.compile(r"primacy_join_[\w-]+")
+_TOKEN: Final = re.compile(r"primacy_(?:join|router)_[\w-]+")
 _SERVICE_PIDS: Final = "systemctl show --value --property MainPID 'primacy@*.service'"
 
 # What docs/how-to/packages.md promises. /srv/open is writable for every user outside the sandbox.
@@ -64,10 +65,11 @@ threading.Thread(target=socket.create_server(("", 3306)).accept).start()
 
 
 class Installation:
-    """Three systems, three MySQL servers, and an application for each server that writes whenever it may."""
+    """Three nodes, a router, three MySQL servers, and an application for each server that writes whenever it may."""
 
-    def __init__(self, machines: Sequence[Machine], servers: Sequence[Server], ledger: Ledger) -> None:
+    def __init__(self, machines: Sequence[Machine], router: Machine, servers: Sequence[Server], ledger: Ledger) -> None:
         self.machines = {machine.name: machine for machine in machines}
+        self.router = router
         self.servers = servers
         self._ledger = ledger
         self._tokens: list[str] = []
@@ -77,7 +79,7 @@ class Installation:
         print(f"[{time.monotonic() - self._start_s:4.0f} s] {text}", flush=True)
 
     def provide(self, package: Path) -> None:
-        for machine in self.machines.values():
+        for machine in (*self.machines.values(), self.router):
             shutil.copy(package, machine.root / "root/primacy.deb")
 
     async def follow(self, commands: Sequence[Command]) -> None:
@@ -95,7 +97,7 @@ class Installation:
             script = self.machines["db-a"].root / command.text.rpartition("< /")[2]
             await self.servers[0].sql(*_statements(script.read_text()))
             return
-        machine = self.machines[command.host]
+        machine = self.router if command.host == self.router.name else self.machines[command.host]
         text = command.text.replace("TOKEN", self._tokens.pop(0)) if "TOKEN" in command.text else command.text
         output = await (_until_success(machine, text) if command.only_checks else machine.run(text))
         self._tokens += _TOKEN.findall(output)
@@ -125,6 +127,10 @@ class Installation:
         acknowledged = {write.row for write in self._ledger.since(0)}
         assert not (lost := acknowledged - await primary.rows()), f"{primary} lacks the rows {sorted(lost)}"
         self.report(f"{primary.spec.name} is the primary, and has all {len(acknowledged)} acknowledged writes")
+        # HAProxy saves the route that is in force, so the owner of that file is the user of its process.
+        routes = "/var/lib/haproxy/primacy.routes"
+        route = f" current [^ ]*={primary.host.address} "
+        await _until_success(self.router, f"grep '{route}' {routes}; [ $(stat --format %U {routes}) = haproxy ]")
 
 
 async def _install(installation: Installation, package: Path) -> dict[str, object]:
@@ -139,7 +145,9 @@ async def _install(installation: Installation, package: Path) -> dict[str, objec
     minutes = (time.monotonic() - start_s) / 60
 
     typed = [command for command in commands if not command.only_checks]
-    per_node = Counter("db-a" if command.host == "mysql" else command.host for command in typed)
+    of_router = commands_of("how-to/install.md", _ROUTER_STEP)
+    of_nodes = [command for command in typed if command not in of_router]
+    per_node = Counter("db-a" if command.host == "mysql" else command.host for command in of_nodes)
     lines = sum(len(text.splitlines()) for text in {command.text for command in typed})
     assert max(per_node.values()) <= _MOST_COMMANDS, per_node
     assert lines <= _MOST_LINES, lines
@@ -254,18 +262,20 @@ async def _empty_systems() -> AsyncIterator[Installation]:
         for server in servers:
             applications.callback(Application(server.host, server.host.address, credentials.app, ledger).close)
 
-        machines = []
-        for name, site in _NODES.items():
-            machine = Machine(name, network.add_host(address(site, 1)), directory.path / name, addresses)
+        machines, hosts = [], {name: address(site, 1) for name, site in _NODES.items()} | {"app1": address("dc1", 21)}
+        for name, host_address in hosts.items():
+            machine = Machine(name, network.add_host(host_address), directory.path / name, addresses)
             cleanup.callback(machine.power_off)
             await machine.boot()
             machines.append(machine)
         try:
-            yield Installation(machines, servers, ledger)
+            yield Installation(machines[:-1], machines[-1], servers, ledger)
         except AssertionError:
             for machine in machines:
                 with contextlib.suppress(AssertionError):
-                    print(f"--- {machine}\n{await machine.run('journalctl --unit primacy@* --lines 40 --output cat')}")
+                    print(
+                        f"--- {machine}\n{await machine.run('journalctl -u primacy@* -u haproxy -n 40 --output cat')}"
+                    )
             raise
 
 

@@ -50,8 +50,8 @@ find "$0" -depth -type d -delete
 
 
 def empty_debian() -> Path:
-    """Return the root directory of a minimal Debian with systemd and without Python; it is kept in the cache."""
-    root = cache_directory() / f"debian-{_SUITE}"
+    """Return the root directory of a minimal Debian with systemd and HAProxy, and without Python; it is cached."""
+    root = cache_directory() / f"debian-{_SUITE}-haproxy"
     with made_once(root) as scratch:
         if scratch:
             debootstrap = shutil.which("debootstrap", path=_ENVIRONMENT["PATH"])
@@ -59,7 +59,7 @@ def empty_debian() -> Path:
                 raise MissingPrerequisite("installing Debian needs debootstrap: apt install debootstrap")
             print(f"installing Debian {_SUITE} into {root}", file=sys.stderr)
             scratch.chmod(0o755)
-            options = ("--variant=minbase", "--include=systemd-sysv,dbus,ca-certificates")
+            options = ("--variant=minbase", "--include=systemd-sysv,dbus,ca-certificates,haproxy")
             subprocess.run(
                 [debootstrap, *options, _SUITE, scratch, debian_mirror()], stdout=subprocess.DEVNULL, check=True
             )

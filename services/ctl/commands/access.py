@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import sys
 import uuid
 from collections.abc import Sequence
 from typing import Annotated, Any, Final, TypedDict
@@ -15,6 +16,7 @@ from services.ctl.arguments import parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
 from services.ctl.client import ACCESS
 from services.ctl.failure import CtlError, Exit
+from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import good, line, time_text
 from services.ctl.views.access import SHOWN_DIGITS, cancellation_lines, invitation_lines, role_lines, token_lines
@@ -61,7 +63,11 @@ async def create_token(
     expires: Annotated[str, typer.Option(metavar="DURATION", help="How long it is valid.")] = "365d",
     reason: ReasonOption = "",
 ) -> None:
-    """Create a token, and show it once: the group stores only its hash. Replaces a token of the same name."""
+    """Create a token, and show it once: the group stores only its hash. Replaces a token of the same name.
+
+    Standard output has only the token, so it can be redirected to a file: for Prometheus, HAProxy, or
+    PRIMACY_CTL_TOKEN_FILE.
+    """
     check_name(name)
     secret = TOKEN_PREFIX + secrets.token_urlsafe(_BYTES)
     request = access_pb2.SetBearerTokenRequest(
@@ -72,15 +78,10 @@ async def create_token(
         **origin(reason),
     )
     stored = (await session.suite.leader(ACCESS.call(lambda stub: stub.SetBearerToken, request))).bearer_token
-    lines = [
-        line(
-            good("Created"),
-            f" a token with the role {stored.role}, until {time_text(stored.expire_time)}; settings for `primacy`:",
-        ),
-        line(f"  PRIMACY_CTL_TOKEN={secret}"),
-    ]
+    if session.output is OutputFormat.TEXT:
+        print(f"Created a token with the role {stored.role}, until {time_text(stored.expire_time)}.", file=sys.stderr)
     value: NewToken = {"name": name, "token": secret, "role": stored.role, "expires": stored.expire_time.ToJsonString()}
-    session.show(lambda: lines, value)
+    session.show(lambda: [line(secret)], value)
 
 
 @command(token, "list")

@@ -87,7 +87,7 @@ def join(
         systemctl(_UNIT, "restart")
     lines = [
         line(good("Wrote"), f" {file}, and a certificate for ", strong(", ".join(hosts)), "."),
-        line("The agent runs; `primacy status` on a node shows its servers.")
+        line("The agent runs; `primacy status --full` on a node shows its servers.")
         if started
         else line(f"The agent is not running: `systemctl enable --now {_UNIT}` starts it."),
     ]

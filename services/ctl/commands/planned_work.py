@@ -264,6 +264,9 @@ async def add(
     session: WorkSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A running server without tables.")],
     cluster: Annotated[str, typer.Option("--cluster", metavar="CLUSTER", help="The cluster that it joins.")],
+    site: Annotated[
+        str, typer.Option("--site", metavar="SITE", help="Its site; required if only the other members have one.")
+    ] = "",
     admin_user: Annotated[
         str, typer.Option(metavar="USER", help="Its administrator, unless it has primacy's accounts already.")
     ] = "",
@@ -279,7 +282,7 @@ async def add(
     """
     work = _Work(session, wait_timeout)
     request = pb.AddServerRequest(
-        instance=parse_endpoint(instance), cluster=cluster, admin_user=admin_user, owner=requester()
+        instance=parse_endpoint(instance), cluster=cluster, site=site, admin_user=admin_user, owner=requester()
     )
     if admin_password_file is not None and not admin_user:
         raise CtlError("--admin-password-file needs --admin-user", Exit.USAGE)

@@ -1,11 +1,15 @@
-"""`primacy router`: configurations of load balancers, and those that are gone."""
+"""`primacy router`: sets up HAProxy, and forgets one that is gone."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import re
 import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, TypedDict
+from typing import Annotated, Final, TypedDict
 
 import typer
 from primacy.discovery.v1 import discovery_pb2 as pb
@@ -13,14 +17,36 @@ from primacy.recovery.v1.health_pb2 import ForgetRouterRequest, ForgetRouterResp
 
 from services.ctl.arguments import parse_seconds
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
+from services.ctl.commands.setup import NodeArgument, file_errors, has_unit, parse_node, parse_token, systemctl
+from services.ctl.enrollment import enroll_file
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat, json_line
-from services.ctl.session import CommandSession, command
-from services.ctl.text import line
-from services.ctl.views.haproxy import SCRIPT, STATE_FILE, USER, Gateways, RoutedCluster, configuration, script
+from services.ctl.session import CommandSession, OptionGroup, Output, command
+from services.ctl.settings import CtlSettings
+from services.ctl.text import good, line, strong
+from services.ctl.views.haproxy import (
+    HEADING,
+    SCRIPT,
+    STATE_FILE,
+    USER,
+    Gateways,
+    RoutedCluster,
+    configuration,
+    listeners,
+    script,
+    tls_parameters,
+)
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.nodes import Service
+from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
+
+_DIRECTORY: Final = Path("/etc/haproxy")
+_UNIT: Final = "haproxy.service"
+_PUBLIC: Final = 0o644
+_CALL_S: Final = 15.0
+_POLL_S: Final = 0.2
 
 app = typer.Typer(help="Set up the routing of applications through HAProxy, or forget a router.", no_args_is_help=True)
 
@@ -29,25 +55,154 @@ class RouterConfiguration(TypedDict):
     configuration: str
 
 
+class JoinedRouter(TypedDict):
+    clusters: list[str]
+    config_file: str
+    started: bool
+
+
+@dataclass(frozen=True, slots=True)
+class RouterOptions(OptionGroup):
+    """The options that `join` and `haproxy` have in common."""
+
+    clusters: Sequence[str]
+    listen: str
+    relay_port: int
+    max_lag: str
+    site: str
+    state_file: Path
+    user: str
+
+    @classmethod
+    def of(
+        cls,
+        clusters: Annotated[list[str], typer.Argument(metavar="CLUSTER...", help="Clusters: id, alias or any member.")],
+        listen: Annotated[
+            str,
+            typer.Option(
+                metavar="HOST:PORT",
+                help="HOST:PORT for the first primary; its replicas, and further clusters, have the ports after it.",
+            ),
+        ] = "127.0.0.1:3306",
+        relay_port: Annotated[
+            int, typer.Option(min=1, max=65535, help="Port on loopback that the script uses.")
+        ] = 14059,
+        max_lag: Annotated[
+            str, typer.Option(metavar="DURATION", help="Highest lag of a replica to read from.")
+        ] = "10s",
+        site: Annotated[
+            str, typer.Option(metavar="NAME", help="Read from the replicas in this site if any is fit.")
+        ] = "",
+        state_file: Annotated[
+            Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")
+        ] = STATE_FILE,
+        user: Annotated[
+            str,
+            typer.Option(
+                metavar="NAME", help="User and group that HAProxy changes to; empty if root does not start it."
+            ),
+        ] = USER,
+    ) -> RouterOptions:
+        parse_seconds(max_lag)
+        _check_endpoint(listen)
+        return cls(clusters, listen, relay_port, max_lag, site, state_file, user)
+
+    def configuration(self, gateways: Gateways, clusters: Sequence[RoutedCluster]) -> str:
+        return configuration(gateways, clusters, self.listen, self.max_lag, self.state_file, self.site, self.user)
+
+
+@command(app)
+def join(
+    output: Output[JoinedRouter],
+    group: NodeArgument,
+    options: RouterOptions,
+    token: Annotated[
+        str, typer.Option(help="From `primacy access invite --router`; - reads standard input. Needed only once.")
+    ] = "",
+    directory: Annotated[Path, typer.Option(help="Directory of haproxy.cfg.")] = _DIRECTORY,
+    start: Annotated[bool, typer.Option(help=f"Enable and reload {_UNIT}, if it is installed.")] = True,
+) -> None:
+    """Set up the HAProxy of this host, with a token of `primacy access invite --router`.
+
+    Run it as root on an application host. It writes haproxy.cfg, its script, and a certificate that can only read and
+    is valid for ten years. Repeat it without a token when nodes were added, or for other clusters or options; the
+    former configuration is kept as haproxy.cfg.previous.
+    """
+    node, invitation = parse_node(group), parse_token(token, "router") if token else None
+    directory = directory.absolute()
+    file, ca_file, certificate, key_file = (
+        directory / name for name in ("haproxy.cfg", "primacy-ca.pem", "primacy.pem", "primacy.pem.key")
+    )
+
+    async def read_group() -> tuple[list[RoutedCluster], tuple[str, ...]]:
+        settings = CtlSettings(tls_ca_file=ca_file, tls_cert_file=certificate, tls_key_file=key_file)
+        async with Suite((node,), _CALL_S, settings) as suite:
+            return await _clusters_and_gateways(suite, options.clusters)
+
+    with file_errors():
+        former = _replaceable_configuration(file)
+        if invitation is not None:
+            authority, enrollment = enroll_file(node, invitation, key_file)
+            replace_file(ca_file, authority, _PUBLIC)
+            replace_file(certificate, enrollment.certificate, _PUBLIC)
+        elif not certificate.exists():
+            raise CtlError("give the --token that `primacy access invite --router NAME` prints on a node", Exit.USAGE)
+        clusters, endpoints = asyncio.run(read_group())
+        gateways = Gateways(endpoints, options.relay_port, tls_parameters(ca_file, certificate))
+        content = options.configuration(gateways, clusters).encode()
+        if former not in (b"", content):
+            replace_file(directory / "haproxy.cfg.previous", former)
+        replace_file(directory / SCRIPT, script().encode(), _PUBLIC)
+        replace_file(file, content, _PUBLIC)
+    started = start and directory == _DIRECTORY and has_unit(_UNIT)
+    if started:
+        systemctl(_UNIT, "enable")
+        systemctl(_UNIT, "reload-or-restart")
+        asyncio.run(_await_relay(options.relay_port))
+    lines = [line(good("Wrote"), f" {file}.")]
+    for number, cluster in enumerate(clusters):
+        writes, reads = listeners(options.listen, number)
+        lines.append(line("  ", strong(cluster.name), f": the primary at {writes}, the replicas at {reads}"))
+    lines.append(line("HAProxy runs." if started else "Start or reload HAProxy with this file."))
+    output.show(
+        lines, {"clusters": [cluster.name for cluster in clusters], "config_file": str(file), "started": started}
+    )
+
+
+def _replaceable_configuration(file: Path) -> bytes:
+    """Return the present configuration, empty = none; raise `CtlError` if it serves something else, or `OSError`."""
+    if not file.parent.is_dir():
+        raise CtlError(f"{file.parent} does not exist: install HAProxy first", Exit.REFUSED)
+    content = file.read_bytes() if file.exists() else b""
+    if not content.startswith(HEADING.encode()) and re.search(rb"(?m)^\s*(frontend|listen)\s", content):
+        raise CtlError(
+            f"{file} has listeners of its own, and is not replaced. Move it away if they are not needed; otherwise, "
+            "run this command with another --directory, and merge the two files",
+            Exit.REFUSED,
+        )
+    return content
+
+
+async def _await_relay(port: int) -> None:
+    """Raise `CtlError` unless HAProxy soon listens: systemd reports success also for a reload that has failed."""
+    deadline_s = monotonic_s() + _CALL_S
+    while monotonic_s() < deadline_s:
+        with contextlib.suppress(OSError):
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.close()
+            return
+        await asyncio.sleep(_POLL_S)
+    raise CtlError(
+        f"HAProxy has not started with the new file; see `journalctl --unit {_UNIT}`. If a port is in use, repeat "
+        "the command with --listen",
+        Exit.UNAVAILABLE,
+    )
+
+
 @command(app, "haproxy")
 async def haproxy(
     session: CommandSession[RouterConfiguration],
-    clusters: Annotated[list[str], typer.Argument(metavar="CLUSTER...", help="Clusters: id, alias or any member.")],
-    listen: Annotated[
-        str,
-        typer.Option(
-            metavar="HOST:PORT",
-            help="HOST:PORT for the first primary; its replicas, and further clusters, have the ports after it.",
-        ),
-    ] = "127.0.0.1:3306",
-    relay_port: Annotated[int, typer.Option(min=1, max=65535, help="Port on loopback that the script uses.")] = 14059,
-    max_lag: Annotated[str, typer.Option(metavar="DURATION", help="Highest lag of a replica to read from.")] = "10s",
-    site: Annotated[str, typer.Option(metavar="NAME", help="Read from the replicas in this site if any is fit.")] = "",
-    state_file: Annotated[Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")] = STATE_FILE,
-    user: Annotated[
-        str,
-        typer.Option(metavar="NAME", help="User and group that HAProxy changes to; empty if root does not start it."),
-    ] = USER,
+    options: RouterOptions,
     token_file: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="With TLS: where HAProxy reads its token (`primacy access token create`)."),
@@ -69,31 +224,20 @@ async def haproxy(
 ) -> None:
     """Print an HAProxy configuration that routes applications to the primary and the replicas of clusters.
 
-    HAProxy also needs the output of `primacy router haproxy-script`. It then follows the gateways of the nodes, also
-    to instances that are added later.
+    It is for containers, your own PKI, or nodes without TLS; elsewhere, use `primacy router join`. HAProxy also needs
+    the output of `primacy router haproxy-script`. It then follows the gateways, also to servers that are added later.
     """
-    parse_seconds(max_lag)
-    try:
-        for endpoint in (listen, *(gateway or ())):
-            parse_host_port(endpoint)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
+    for endpoint in gateway or ():
+        _check_endpoint(endpoint)
     if (certificate is None and token_file is None) is not (ca_file is None):
         raise CtlError("--ca-file and one of --token-file and --certificate must be used together", Exit.USAGE)
-    tls = "" if ca_file is None else f" ssl verify required ca-file {ca_file}"
     if gateway:
-        backends, endpoints = [RoutedCluster(name, ()) for name in clusters], gateway
+        clusters, endpoints = [RoutedCluster(name, ()) for name in options.clusters], tuple(gateway)
     else:
-        backends = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
-        endpoints = [node.endpoint(Service.GATEWAY) for node in await known_nodes(session.suite)]
-    gateways = Gateways(
-        tuple(endpoints),
-        relay_port,
-        tls if certificate is None else f"{tls} crt {certificate}",
-        token_file,
-        follows_dns=bool(gateway),
-    )
-    text = configuration(gateways, backends, listen, max_lag, state_file, site, user)
+        clusters, endpoints = await _clusters_and_gateways(session.suite, options.clusters)
+    tls = "" if ca_file is None else tls_parameters(ca_file, certificate)
+    gateways = Gateways(endpoints, options.relay_port, tls, token_file, follows_dns=bool(gateway))
+    text = options.configuration(gateways, clusters)
     print(json_line(RouterConfiguration(configuration=text)) if session.output is OutputFormat.JSON else text, end="")
     print(f"In the directory of this configuration, run: primacy router haproxy-script > {SCRIPT}", file=sys.stderr)
 
@@ -115,6 +259,18 @@ async def forget(
     """
     response = await session.suite.first(HEALTH.call(lambda stub: stub.ForgetRouter, ForgetRouterRequest(name=name)))
     session.show(lambda: [line(f"The router {name} is forgotten.")], response)
+
+
+def _check_endpoint(endpoint: str) -> None:
+    try:
+        parse_host_port(endpoint)
+    except ValueError as error:
+        raise CtlError(str(error), Exit.USAGE) from None
+
+
+async def _clusters_and_gateways(suite: Suite, names: Sequence[str]) -> tuple[list[RoutedCluster], tuple[str, ...]]:
+    clusters = await asyncio.gather(*(_cluster(suite, name) for name in names))
+    return clusters, tuple(node.endpoint(Service.GATEWAY) for node in await known_nodes(suite))
 
 
 async def _cluster(suite: Suite, name: str) -> RoutedCluster:

@@ -36,7 +36,7 @@ from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
 from services.ctl.views.access import SHOWN_DIGITS
 from services.shared.runtime.certificates import AGENT, NodeKeys, names_in
-from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
+from services.shared.runtime.enrollment import ROUTER, Invitation, authority_pin, secret_digest
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.roles import CERTIFICATE_REFUSED
@@ -53,7 +53,7 @@ _POLL_S: Final = 0.5
 _SILENT: Final = timedelta(seconds=3)
 """A member without contact to its leader for this long can be replaced."""
 _TOKEN_LIFETIME: Final = "1h"  # noqa: S105  It is no token.
-_REDEEMERS: Final = {"join": "join", "login": "access login", "agent": "agent join"}
+_REDEEMERS: Final = {"join": "join", "login": "access login", "agent": "agent join", "router": "router join"}
 """The command that redeems each kind of invitation."""
 
 NodeArgument = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the group.")]
@@ -174,7 +174,7 @@ def init(
         async with _suite(files.config_file, node.address) as suite:
             if not await _start(suite, node, options):
                 return []
-            return [(await _invite(suite, "", "", _TOKEN_LIFETIME))[0] for _ in range(2)]
+            return [(await _invite(suite, "join", _TOKEN_LIFETIME))[0] for _ in range(2)]
 
     tokens = asyncio.run(start_and_invite())
     lines = [
@@ -186,7 +186,7 @@ def init(
         line("Add two nodes within an hour, each with one of these commands:")
         if tokens
         else line("When it runs, `primacy access invite` prints the command for a further node."),
-        *(line(f"  {_join_command(node.address_text, token)}") for token in tokens),
+        *(line(f"  {_redeeming_command('join', node.address_text, token)}") for token in tokens),
     ]
     output.show(
         lines,
@@ -326,11 +326,14 @@ async def invite(
     agent: Annotated[
         str, typer.Option(metavar="HOST,...", help="Admit the agent of a database host, as the nodes name that host.")
     ] = "",
+    router: Annotated[
+        str, typer.Option(metavar="NAME", help="Admit the HAProxy of an application host, under this name.")
+    ] = "",
     expires: Annotated[
         str, typer.Option(metavar="DURATION", help="How long the token is valid; at most 24h.")
     ] = _TOKEN_LIFETIME,
 ) -> None:
-    """Print the command that adds a node or an agent, or that gives a user a certificate.
+    """Print the command that adds a node, an agent or a router, or that gives a user a certificate.
 
     Run it as root on any node. Its token works once; `primacy access invitation cancel` ends it early. The token for
     a node gives access to the MySQL passwords.
@@ -338,22 +341,26 @@ async def invite(
     settings = session.suite.settings
     if settings is None or not settings.tls_enabled:
         raise CtlError("run this as root on a node that `primacy init` or `primacy join` has set up", Exit.REFUSED)
-    if user and agent:
-        raise CtlError("give --user or --agent, not both", Exit.USAGE)
-    grant, hosts = AGENT if agent else parse_grant(role), [_parse_host(host) for host in agent.split(",") if agent]
+    if sum(map(bool, (user, agent, router))) > 1:
+        raise CtlError("give only one of --user, --agent and --router", Exit.USAGE)
+    address, grant = short_address(settings.address), str(parse_grant(role))
     if user:
-        check_name(user)
-        if any(member.name == user for member in (await session.suite.first(GET_STATUS)).members):
-            raise CtlError(f"{user} is the name of a node: take another one", Exit.REFUSED)
-    name = user or ",".join(hosts)
+        kind, name, place = "login", user, f"as {user}"
+    elif agent:
+        hosts = [_parse_host(host) for host in agent.split(",")]
+        kind, name, grant, place = "agent", ",".join(hosts), str(AGENT), f"as root on {hosts[0]}"
+    elif router:
+        kind, name, grant, place = "router", router, ROUTER, f"as root on {router}"
+    else:
+        kind, name, grant, place = "join", "", "", "on the new node"
+    if user or router:
+        check_name(name)
+        if any(member.name == name for member in (await session.suite.first(GET_STATUS)).members):
+            raise CtlError(f"{name} is the name of a node: take another one", Exit.REFUSED)
     if name and NodeKeys.of(settings.tls_files[2]) is None:
         raise CtlError("this group has certificates of another PKI, which must also sign this one", Exit.REFUSED)
-    token, stored = await _invite(session.suite, name, str(grant) if name else "", expires)
-    address = short_address(settings.address)
-    text, place = _join_command(address, token), "on the new node"
-    if name:
-        text = f"primacy {_REDEEMERS['login' if user else 'agent']} {address} --token {token}"
-        place = f"as {user}" if user else f"as root on {hosts[0]}"
+    token, stored = await _invite(session.suite, kind, expires, name, grant)
+    text = _redeeming_command(kind, address, token)
     heading = f"Run this {place}, before {time_text(stored.expire_time)}:"
     value: NewInvitation = {
         "token": token,
@@ -370,11 +377,12 @@ def _parse_host(text: str) -> str:
     return InstanceKey.of(host, 0).host
 
 
-async def _invite(suite: Suite, user: str, role: str, expires: str) -> tuple[str, registry_pb2.JoinToken]:
-    """Return a new token, and the group's record of it."""
+async def _invite(
+    suite: Suite, kind: str, expires: str, user: str = "", role: str = ""
+) -> tuple[str, registry_pb2.JoinToken]:
+    """Return a new token of a kind in `_REDEEMERS`, and the group's record of it."""
     assert suite.settings is not None
-    command_name = "agent" if role == str(AGENT) else "login" if user else "join"
-    invitation = Invitation(command_name, authority_pin(suite.settings.tls_files[0].read_bytes()))
+    invitation = Invitation(kind, authority_pin(suite.settings.tls_files[0].read_bytes()))
     request = state_pb2.CreateJoinTokenRequest(
         request_id=str(uuid.uuid4()),
         owner=requester(),
@@ -522,8 +530,9 @@ def _not_started(node: NodeIdentity) -> Line:
     return line(strong(node.name), f" is set up, but not running: `systemctl enable --now {_TARGET}` starts it.")
 
 
-def _join_command(address: str, token: str) -> str:
-    return f"primacy join {address} --site SITE --token {token}"
+def _redeeming_command(kind: str, address: str, token: str) -> str:
+    placeholder = {"join": " --site SITE", "router": " CLUSTER"}.get(kind, "")
+    return f"primacy {_REDEEMERS[kind]} {address}{placeholder} --token {token}"
 
 
 def _value(files: NodeFiles, node: NodeIdentity, serving: bool) -> NodeSetUp:

@@ -12,6 +12,8 @@ from typing import Final
 from urllib.parse import quote
 
 SCRIPT: Final = "primacy.lua"
+HEADING: Final = "# Made by `primacy router`."
+"""The start of each configuration."""
 USER: Final = "haproxy"
 """The user and the group that HAProxy's packages create."""
 STATE_FILE: Final = Path("/var/lib/haproxy/primacy.routes")
@@ -45,6 +47,12 @@ class RoutedCluster:
     instances: tuple[tuple[str, int], ...]
 
 
+def tls_parameters(ca_file: Path, certificate: Path | None) -> str:
+    """Return `Gateways.tls`; the key is in the file of the certificate, or in one with the further suffix `.key`."""
+    own = "" if certificate is None else f" crt {shlex.quote(str(certificate))}"
+    return f" ssl verify required ca-file {shlex.quote(str(ca_file))}{own}"
+
+
 def script() -> str:
     """Return the Lua script, which is the same for every configuration."""
     return resources.files("services.ctl.views").joinpath(SCRIPT).read_text(encoding="utf-8")
@@ -65,15 +73,15 @@ def configuration(
         site: Reads go to the replicas there if any is fit; empty = to all.
         user: The user and the group to which HAProxy changes; empty = it stays the user that has started it.
     """
-    host, _, port = listen.rpartition(":")
     names, sections = [], []
     for number, cluster in enumerate(clusters):
         name, path = re.sub(r"[^\w.:-]", "_", cluster.name, flags=re.ASCII), quote(cluster.name, safe=":")
         servers = "\n".join(f"    server {_server(*instance)}" for instance in cluster.instances)
-        writes, reads = (f"{host}:{int(port) + 2 * number + offset}" for offset in (0, 1))
+        writes, reads = listeners(listen, number)
         names.append(f"{name}={path}")
         sections.append(_CLUSTER.format(name=name, path=path, servers=servers, writes=writes, reads=reads))
     general = _GENERAL.format(
+        heading=HEADING,
         user=f"\n    user {shlex.quote(user)}\n    group {shlex.quote(user)}" if user else "",
         clusters=shlex.quote(" ".join(names)),
         max_lag=quote(max_lag),
@@ -89,6 +97,12 @@ def configuration(
     return "\n".join((general, *sections))
 
 
+def listeners(listen: str, number: int) -> tuple[str, str]:
+    """Return `host:port` for the writes and for the reads of a cluster; the first one has the number 0."""
+    host, _, port = listen.rpartition(":")
+    return f"{host}:{int(port) + 2 * number}", f"{host}:{int(port) + 2 * number + 1}"
+
+
 def _gateway_servers(gateways: Gateways) -> str:
     options = gateways.tls + (" resolvers gateways" if gateways.follows_dns else "")
     return "\n".join(
@@ -102,7 +116,7 @@ def _server(host: str, port: int) -> str:
 
 
 _GENERAL: Final = """\
-# Made by `primacy router haproxy`. In the same directory, run: primacy router haproxy-script > {script}
+{heading} It needs {script} in the same directory: `primacy router haproxy-script` prints that.
 global{user}
     # For the journal, or the log of a container. At most `err`: systemd would show `emerg` on all terminals.
     log stderr format short daemon info err

@@ -86,7 +86,7 @@ def health_lines(
     for number, cluster in enumerate(clusters):
         word = line(_verdict(cluster.verdict if lines else verdict), ": ")
         is_plain = bool(lines) and cluster.verdict == health_pb2.VERDICT_HEALTHY
-        story = _story_lines(cluster, line() if is_plain else word, with_extras=full or len(clusters) == 1)
+        story = _story_lines(cluster, line() if is_plain else word, with_extras=full or len(clusters) == 1, full=full)
         if number and not full and len(lines) + len(story) + len(group) > _SCREEN:
             counts = Counter(enum_word(health_pb2.Verdict, other.verdict) for other in clusters)
             total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
@@ -110,7 +110,7 @@ def _scope(cause: Condition) -> Cell:
     return warn("All clusters" if cause.type in (Condition.TYPE_MONITORED, Condition.TYPE_FAILOVER_READY) else "Nodes")
 
 
-def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool) -> list[Line]:
+def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool, full: bool) -> list[Line]:
     story = cluster.story
     body = [line(sentence) for sentence in story.why[1:]]
     if story.action:
@@ -123,7 +123,7 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extra
     if story.earlier:
         body.append(line(dim("Earlier: "), story.earlier))
     if with_extras:
-        body += [*_rebuild_lines(cluster), *_agents_lines(cluster)]
+        body += [*_rebuild_lines(cluster), *_agents_lines(cluster, full=full)]
     return wrapped([line(verdict, strong(cluster.name), f": {_first_line(story)}"), *indent(body)])
 
 
@@ -179,10 +179,15 @@ def _rebuild_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
     return [line(warn("a rebuild would fail"), f": {cluster.rebuild_obstacle}")] if cluster.rebuild_obstacle else []
 
 
-def _agents_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
+def _agents_lines(cluster: health_pb2.ClusterHealth, *, full: bool) -> list[Line]:
+    """Return the summary, and a line for each agent that reports a problem; with `full`, for each agent."""
     if not cluster.agents:
         return []
-    rows = [(endpoint_text(server), *_agent_cells(report)) for server, report in sorted(cluster.agents.items())]
+    rows = [
+        (endpoint_text(server), *_agent_cells(report))
+        for server, report in sorted(cluster.agents.items())
+        if full or report.silent or not report.running or _agent_problems(report)
+    ]
     return [line(f"agents: {cluster.agents_summary}"), *indent(columns(rows))]
 
 
@@ -193,9 +198,12 @@ def _agent_cells(report: health_pb2.AgentReport) -> tuple[Cell, Cell]:
         *(f"has {address}" for address, is_held in sorted(report.virtual_ips.items()) if is_held),
         *([f"{min(report.free_percent.values())} % of its disk free"] if report.free_percent else []),
     ]
-    problems = [*["waits for its disk"] * report.stalled, *["port closed"] * report.gate_closed, *report.problems]
     state = good("running") if report.running else bad("ended") if report.process else warn("no process")
-    return state, line(dim(", ".join(facts)), warn("".join(f"; {problem}" for problem in problems)))
+    return state, line(dim(", ".join(facts)), warn("".join(f"; {problem}" for problem in _agent_problems(report))))
+
+
+def _agent_problems(report: health_pb2.AgentReport) -> list[str]:
+    return [*["waits for its disk"] * report.stalled, *["port closed"] * report.gate_closed, *report.problems]
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,8 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
         given = fields_from_request(request, "instance", "cluster")
         user = words_from_request(request.admin_user, "admin_user", _LONGEST_NAME)
         login = AdminLogin(user, request.admin_password) if user else None
-        progress = await self._work.add(given["instance"], request.cluster, login, _owner(given), _wait(request))
+        site = words_from_request(request.site, "site", _LONGEST_NAME)
+        progress = await self._work.add(given["instance"], request.cluster, site, login, _owner(given), _wait(request))
         return pb.AddServerResponse(progress=_to_proto(progress))
 
     async def RetireServer(self, request: pb.RetireServerRequest, context: Any) -> pb.RetireServerResponse:

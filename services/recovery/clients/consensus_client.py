@@ -216,6 +216,10 @@ class ConsensusClient:
         request = registry_pb2.SetClusterNameRequest(cluster=cluster_id, alias=alias, owner=owner, force=True)
         await _call("", self.registry.SetClusterName(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller()))
 
+    async def set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
+        request = registry_pb2.SetSiteRequest(instance=str(endpoint), site=site, owner=owner, force=True)
+        await _call("", self.registry.SetSite(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller()))
+
     async def _update(
         self, fencing_token: int, entry: ClusterRecord, request: journal_pb2.UpdateClusterRequest
     ) -> journal_pb2.UpdateClusterResponse:

@@ -188,10 +188,10 @@ class PlannedWorkRequests:
         return Progress(["the roll is discarded", *drained])
 
     async def add(
-        self, endpoint: InstanceKey, cluster: str, login: AdminLogin | None, owner: str, wait: timedelta
+        self, endpoint: InstanceKey, cluster: str, site: str, login: AdminLogin | None, owner: str, wait: timedelta
     ) -> Progress:
         await self._publish_single_server(cluster, endpoint)
-        job = _Job(self._record(cluster).cluster_id, partial(drains.join, endpoint=endpoint, owner=owner))
+        job = _Job(self._record(cluster).cluster_id, partial(drains.join, endpoint=endpoint, site=site, owner=owner))
         self._node.policies.require(job.cluster_id, endpoint)
         place, progress = await self._workplace(job), Progress()
         if place.drain_of(endpoint) is None and not drains.is_in_service(place, endpoint):
@@ -210,7 +210,17 @@ class PlannedWorkRequests:
             if problem := await self._monitoring.discover(endpoint):
                 remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
                 raise WorkRefused(f"{endpoint} was not added: {problem}{remedy}")
+        if site and place.server(endpoint).data_center != site:
+            await self._set_site(endpoint, site, owner)
         return await self._advance([job], wait, progress)
+
+    async def _set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
+        try:
+            await self._store.set_site(endpoint, site, owner)
+        except JournalRefused as refusal:
+            raise WorkRefused(f"{endpoint} did not get the site {site}: {refusal}") from None
+        except JournalUnavailable as error:
+            raise DependencyUnavailable("consensus", str(error)) from None
 
     async def _publish_single_server(self, cluster: str, joining: InstanceKey) -> None:
         """Give a cluster of one server its record: the controller publishes only a primary that has a replica."""

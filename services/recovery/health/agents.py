@@ -76,19 +76,17 @@ def agents_summary(reports: Reports, primary: InstanceKey, members: Sequence[Ins
     own = reports.get(primary)
     if own is None or own.silent or not own.process:
         return f"{primary} has no working agent, so a failover runs without one" if reports else ""
-    fence = f"if only the process of {primary} dies or hangs, its agent fences it"
+    fence = "while its host is up, they can fence the primary"
     replicas = [member for member in members if primary in member.sources]
     if not policy.rescue_timeout or not replicas:
         return fence
     if any(member.key == primary and member.settings and member.settings.binlog_encryption for member in members):
-        return f"{fence}, but cannot rescue its last transactions: its binary log is encrypted"
+        return f"{fence}, but cannot rescue its log, which is encrypted"
     reasons = ((replica.key, _why_no_rescue(replica, primary, reports)) for replica in replicas)
     obstacles = [f"{key} {reason}" for key, reason in reasons if reason]
     if len(obstacles) == len(replicas):
-        return f"{fence}, but cannot rescue its last transactions: {obstacles[0]}"
-    return f"{fence} and rescues its last transactions" + (
-        f", but not to every replica: {obstacles[0]}" if obstacles else ""
-    )
+        return f"{fence}, but cannot rescue its log: {obstacles[0]}"
+    return f"{fence} and rescue its log" + (f", but not to every replica: {obstacles[0]}" if obstacles else "")
 
 
 def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:

@@ -79,7 +79,9 @@ def _problem(
     match report.state:
         case RouterReport.STATE_REFUSED:
             reason, evidence = "router-refused", f"the credential of the router {name} is refused"
-            advice = "run `primacy access token create haproxy`, and save the token in its --token-file"
+            advice = (
+                "invite it again with `primacy access invite --router NAME`, or put a new token into its --token-file"
+            )
         case RouterReport.STATE_FAILING:
             reason, evidence = ROUTER_FAILING, f"the router {name} {report.error}"
             advice = "check that connection from its host, and generate its configuration again if names have changed"

@@ -17,9 +17,11 @@ PATH: Final = "/join"
 """GET returns the certificates of the authority as PEM, POST redeems a token."""
 KEY_REFUSED: Final = 409
 """Status of the response if the client has to repeat its request with a new key; the token is not used up."""
+ROUTER: Final = "router"
+"""The role in the invitation of a router. Its certificate is that of a viewer, but lasts longer."""
 
 _SECRET_BYTES: Final = 16
-_TOKEN: Final = re.compile(r"primacy_(join|login|agent)_([\w-]{64})", re.ASCII)
+_TOKEN: Final = re.compile(r"primacy_(join|login|agent|router)_([\w-]{64})", re.ASCII)
 
 
 def authority_pin(certificates: bytes) -> bytes:
@@ -38,7 +40,7 @@ class Invitation:
     """The content of a token.
 
     Attributes:
-        command: `join` for a node, `login` for a user, `agent` for an agent. Only a hint for the client: the
+        command: `join` for a node, `login` for a user, `agent` or `router`. Only a hint for the client: the
             group's record decides.
         pin: Authenticates the group to the client; see `authority_pin`.
         secret: Authenticates the client to the group.

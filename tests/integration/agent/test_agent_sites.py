@@ -45,7 +45,7 @@ async def test_a_virtual_ip_follows_the_directory_and_a_blocked_port_holds_a_res
         await sites.run_agents(sites.servers)
         first = await sites.primary()
         await all_reach(first)
-        assert f"has {VIRTUAL_IPS[0]}" in (await sites.command("status")).out
+        assert f"has {VIRTUAL_IPS[0]}" in (await sites.command("status --full")).out
 
         # It stays without nodes, and through a restart of the agent.
         for node in sites.nodes:
@@ -135,4 +135,4 @@ async def test_a_firewall_before_the_rescue_port_is_reported_in_advance() -> Non
         with sites.network.blocked(primary.host.address, 13306):
             await sites.run_agents(sites.servers)
             await eventually(lambda: status_has(f"does not reach port 13306 of {primary.host.address}"), within=20)
-        await eventually(lambda: status_has("its agent fences it and rescues"), within=45)
+        await eventually(lambda: status_has("fence the primary and rescue its log"), within=45)

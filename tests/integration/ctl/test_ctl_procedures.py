@@ -26,8 +26,10 @@ import pytest
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.haproxy import HaProxy, RoutedWriter
+from lab.nodes.command_line import primacy
 from lab.ports import ports_in_a_row
-from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
+from services.ctl.failure import Exit
+from services.ctl.views.haproxy import SCRIPT, script
 from services.shared.runtime.nodes import Service
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.thief import Thief
@@ -149,12 +151,29 @@ async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tu
     await operator.eventually(first, "primacy policy set shop --failure-timeout 1m --reason test")
 
     directory, port = first.directory.parent, ports_in_a_row(3)
-    user = await first.login(directory, "haproxy")
-    (directory / "haproxy.pem").write_bytes(user.cert.read_bytes() + user.key.read_bytes())
-    tls = f" ssl verify required ca-file {directory}/ca.pem crt {directory}/haproxy.pem"
-    gateways = Gateways(tuple(node.address.endpoint(Service.GATEWAY) for node in nodes), port + 2, tls)
-    cluster = RoutedCluster("shop", tuple((server.host, server.port) for server in fleet))
-    text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
+    join: tuple[str, ...] = (
+        "router",
+        "join",
+        str(first.address),
+        "--directory",
+        str(directory),
+        "--state-file",
+        "routes",
+        "--user=",
+    )
+    join += ("--listen", f"127.0.0.1:{port}", "--relay-port", str(port + 2))
+    misspelt = await primacy(*join, "shoq", "--token", await first.invite("--router", "haproxy"))
+    assert misspelt.code == Exit.NOT_FOUND, misspelt
+
+    async def has_joined_without_token() -> bool:
+        done = await primacy(*join, "shop")
+        assert f"shop: the primary at 127.0.0.1:{port}" in done.out, done
+        return True
+
+    await eventually(has_joined_without_token, within=WITHIN_S)
+    text = (directory / "haproxy.cfg").read_text()
+    assert all(node.address.endpoint(Service.GATEWAY) in text for node in nodes)
+    assert (directory / SCRIPT).read_text() == script()
     async with HaProxy(text, Path(tempfile.gettempdir())) as proxy:  # The path of its socket must be short.
         with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
             yield operator, Application(proxy, writer)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shutil
 import signal
 import ssl
@@ -207,6 +208,11 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
     assert (enrollment.config, enrollment.files, names_in(certificate)) == ("", {}, ("eve", "primacy:role:viewer"))
     assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
 
+    enrollment = await redeem(host, await host.invite("--router", "app1", "--role", "admin"), new_key())
+    certificate = x509.load_pem_x509_certificate(enrollment.certificate)
+    assert (enrollment.files, names_in(certificate)) == ({}, ("app1", "primacy:role:viewer"))
+    assert certificate.not_valid_after_utc > utc_now() + timedelta(days=3600)
+
     assert "name of a node" in await refusal(host, "access", "invite", "--user", "db-a")
     assert "cannot be a name" in await refusal(host, "access", "invite", "--user", "primacy:role:node")
     assert "belongs to a member" in await refusal(host, "access", "certs", "revoke", "db-a")
@@ -384,6 +390,7 @@ async def test_nodes_with_another_pki_keep_their_certificates(hosts: Hosts, tmp_
     await exits_with(1, "access token revoke ci", as_ann, "needs the role admin")
     await first.json("access", "role", "set", "ann", "admin")
     await eventually(lambda: exits_with(0, "access token create ci", as_ann), within=60)
+    assert re.fullmatch(r"primacy_[\w-]+\n", (await first.run("access", "token", "create", "ci")).out)
     assert "give its PEM file" in await refusal(first, "access", "certs", "revoke", "ann")
     await first.json("access", "certs", "revoke", str(ann.cert))
     await eventually(lambda: exits_with(1, "history --calls", as_ann, "was revoked"), within=60)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import tempfile
 import time
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
+import psutil
 import pytest
 
 from lab.eventually import eventually
@@ -298,15 +300,19 @@ async def test_process_before_a_reload_closes_its_sessions_on_a_former_primary_a
         await eventually(lambda: not old_process.running, within=20)
 
 
-async def test_token_is_read_from_its_file_and_a_refused_router_is_known() -> None:
+async def test_token_is_read_from_its_file_without_root_and_a_refused_router_is_known() -> None:
     entry = ports_in_a_row(4)
     async with RoutingNode([entry + 3]).behind_gateway() as port, AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-lab-")))
         (directory / "token").write_text("primacy_unknown\n")
         gateways = Gateways((f"{HOST}:{port}",), entry + 2, token_file=directory / "token")
         cluster = RoutedCluster(CLUSTER, ((HOST, entry + 3),))
-        text = configuration(gateways, [cluster], f"{HOST}:{entry}", "10s", directory / "routes")
+        user = "daemon" if os.geteuid() == 0 else ""  # Only root can change to another user.
+        await asyncio.to_thread(directory.chmod, 0o755)
+        text = configuration(gateways, [cluster], f"{HOST}:{entry}", "10s", directory / "routes", user=user)
         proxy = await stack.enter_async_context(HaProxy(text, directory))
         await eventually(lambda: " 401 " in proxy.log, within=20, retry_on=OSError, message=lambda: proxy.log)
         router, *_ = json.loads((await fetch(port, "/routers")).body)["routers"]
         assert (router["name"].partition("@")[2], router["state"]) == (HOST, "STATE_REFUSED")
+        process = psutil.Process(proxy.process.pid)
+        assert 0 not in (*process.uids(), *process.gids())

@@ -55,12 +55,16 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
     await fleet["p"].execute(*(f"GRANT {grant} TO {accounts.management.user}" for grant in grants))
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
+        await operator.run("server site set {p} dc1")
         add = f"add {blank.endpoint} --cluster shop"
         assert "--admin-user" in await operator.run(add, code=1)
         add += f" --admin-user boss --admin-password-file {password_file}"
         assert "is not blank" in await operator.run(add, code=1)
 
         await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
+        assert "with --site; the cluster has dc1" in " ".join((await operator.run(add, code=1)).split())
+
+        add += " --site dc2"
         await fleet["p"].execute("CREATE TABLE shop.old (id INT) ENGINE=MyISAM", "INSERT shop.old VALUES (1), (2), (3)")
         await fleet.caught_up()
         assert "shop.old" in await operator.run(add, code=1)
@@ -70,6 +74,7 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
         async with supervised(blank):
             assert "is in service" in await operator.run(add)
         assert len(await blank.query("SELECT id FROM shop.old")) == 3
+        assert (await suite.node(1).instances())[blank.endpoint].data_center == "dc2"
         assert "secret-of-boss" not in f"{await suite.node(1).audit_records()}{suite.logs()}"
 
 

@@ -723,3 +723,8 @@ def test_missing_account_for_a_former_primary_is_said_where_no_other_server_show
 def test_unsupported_series_is_named() -> None:
     report = looked_at(MARIA, {R1: instance(version="10.6.22-MariaDB")})
     assert said(report, "version-unsupported") == [("r1", NOTE, ())]
+
+
+def test_server_without_a_site_is_named_if_others_have_one() -> None:
+    report = looked_at(MY, {P: instance(data_center="dc1"), R2: instance(data_center="dc2")})
+    assert said(report, "site") == [("r1", WARNING, ())]

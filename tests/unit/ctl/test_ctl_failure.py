@@ -44,12 +44,23 @@ def test_refusal_says_who_what_and_what_next() -> None:
     assert error.exit_code is Exit.NOT_FOUND
 
 
-def test_silence_is_told_without_the_library_s_words() -> None:
+@pytest.mark.parametrize(
+    ("host", "config_file", "advice"),
+    [
+        pytest.param("127.0.0.1", "", "start a node with `primacy up`", id="nothing-installed"),
+        pytest.param("127.0.0.1", "/etc/primacy/primacy.toml", "check that node (", id="on-an-installed-node"),
+        pytest.param("db-b", "", "check that node (", id="another-host"),
+    ],
+)
+def test_silence_is_told_without_the_library_s_words(
+    monkeypatch: pytest.MonkeyPatch, host: str, config_file: str, advice: str
+) -> None:
+    monkeypatch.setenv("PRIMACY_CONFIG", config_file)
     failure = RemoteError(grpc.StatusCode.UNAVAILABLE, "", "failed to connect to all addresses; last error: ...", {})
 
-    error = describe("recovery at h:1", failure)
+    error = describe(f"recovery at {host}:1", failure)
 
-    assert str(error).startswith("recovery at h:1: does not respond; start a node with `primacy up`")
+    assert str(error).startswith(f"recovery at {host}:1: does not respond; {advice}")
 
 
 @pytest.mark.parametrize("words", ["ipv4:127.0.0.1:1: Socket closed", "Tls handshake failed (TSI_PROTOCOL_FAILURE)"])

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from lab.nodes.command_line import primacy
+from services.ctl.__main__ import run
 from services.ctl.views.haproxy import STATE_FILE, USER, Gateways, RoutedCluster, configuration
 
 EXAMPLE = Path(__file__).parents[3] / "examples/haproxy/haproxy.cfg"
@@ -38,3 +41,20 @@ async def test_named_gateways_need_no_node_and_are_followed_in_dns() -> None:
     assert "\n    user " not in done.out
     assert "server node2 b.db:14056 resolvers gateways\n" in done.out
     assert "\nresolvers gateways\n" in done.out
+
+
+@pytest.mark.parametrize(
+    ("present", "problem"),
+    [
+        pytest.param("global\n  daemon\ndefaults\n  mode http\n", "give the --token", id="of-the-package"),
+        pytest.param(made(), "give the --token", id="generated"),
+        pytest.param("global\nfrontend web\n  bind :80\n", "has listeners of its own", id="in-use"),
+    ],
+)
+def test_join_replaces_no_configuration_that_serves_something_else(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], present: str, problem: str
+) -> None:
+    (tmp_path / "haproxy.cfg").write_text(present)
+    assert run(["router", "join", "db-a", "shop", "--directory", str(tmp_path)]) != 0
+    assert problem in capsys.readouterr().err
+    assert [file.read_text() for file in tmp_path.iterdir()] == [present]

@@ -534,6 +534,20 @@ WARNING: shop: writes work. r has stopped.
     )
 
 
+def test_status_lists_only_the_agents_with_a_problem_unless_it_is_full() -> None:
+    response = health_pb2.GetHealthResponse(clusters=[broken_cluster("shop")])
+    cluster, plain_count = response.clusters[0], len(health_lines(response, NOW))
+    cluster.agents_summary = "while its host is up, they can fence the primary and rescue its log"
+    for host in ("db1", "db2", "db3"):
+        cluster.agents[at(host)].CopyFrom(health_pb2.AgentReport(process="7", running=True, free_percent={"/": 50}))
+    assert len(health_lines(response, NOW)) == plain_count + 1
+    assert text(health_lines(response, NOW, full=True)).count("50 % of its disk free") == 3
+
+    cluster.agents[at("db2")].silent = True
+    cluster.agents[at("db3")].problems.append("cannot close the port")
+    assert [host in text(health_lines(response, NOW)) for host in ("db1", "db2", "db3")] == [False, True, True]
+
+
 def test_status_of_a_thousand_clusters_fits_on_a_screen_with_the_worst_first() -> None:
     response = health_pb2.GetHealthResponse(clusters=[broken_cluster(f"c{number}") for number in range(1000)])
     response.clusters[700].verdict = health_pb2.VERDICT_CRITICAL

@@ -158,6 +158,16 @@ def _alone(subject: Subject) -> Verdict:
     return Fault("no server that could be read replicates from it", remedy="add a replica") if alone else None
 
 
+def _site(subject: Subject) -> Verdict:
+    sites = sorted({server.instance.data_center for server in subject.cluster.servers} - {""})
+    if subject.instance.data_center or not sites:
+        return None
+    return Fault(
+        f"it has no site; other members are in {', '.join(sites)}",
+        remedy=f"`primacy server site set {subject.instance.key} SITE`",
+    )
+
+
 IDENTITY_RULES: Final = (
     Problem("no-replica", Impact.BREAKS, "no server can take over", _alone),
     Problem(
@@ -184,6 +194,7 @@ IDENTITY_RULES: Final = (
         "if it is promoted, servers with an older version cannot replicate from it",
         _versions,
     ),
+    Problem("site", Impact.SLOWS, "it counts neither as in the site of the primary, nor as in another one", _site),
     Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this series", _supported),
     Problem("flavor", Impact.BREAKS, "its GTIDs cannot be compared: it cannot be promoted", _flavors),
     Problem(

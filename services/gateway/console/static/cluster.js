@@ -289,7 +289,7 @@ function agents(health) {
     'section',
     { class: 'agents' },
     h('h2', null, 'Agents'),
-    h('p', null, `${health.agentsSummary ?? ''}.`.replace(/^if/, 'If')),
+    h('p', null, `${health.agentsSummary ?? ''}.`.replace(/^while /, 'While ')),
     Object.entries(health.agents).map(([name, report]) => h('p', null, h('b', null, shorten(name)), `: ${facts(report).filter(Boolean).join(', ')}`)),
   );
 }

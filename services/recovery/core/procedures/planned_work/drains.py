@@ -400,8 +400,12 @@ def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:
     raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service: {remedy}")
 
 
-def join(place: Workplace, endpoint: InstanceKey, owner: str) -> Move | None:
-    """Return the next move that makes a blank server a replica. It is drained meanwhile, so it raises no alarm."""
+def join(place: Workplace, endpoint: InstanceKey, site: str, owner: str) -> Move | None:
+    """Return the next move that makes a blank server a replica. It is drained meanwhile, so it raises no alarm.
+
+    Args:
+        site: The one that the request has stored for it; empty = none. The choice of its donor depends on it.
+    """
     if is_in_service(place, endpoint):
         return unprotected(place)
     server, entry = place.server(endpoint), place.drain_of(endpoint)
@@ -414,8 +418,13 @@ def join(place: Workplace, endpoint: InstanceKey, owner: str) -> Move | None:
         return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {copy.error}")
     if copy is not None or (server.cluster_id == place.record.cluster_id and server.replicating):
         return undrain(place, [endpoint], owner)
-    if instance_of(place.discovered, server.key).reading.has_failed:
+    discovered = instance_of(place.discovered, server.key)
+    if discovered.reading.has_failed or site not in ("", discovered.data_center):
         return Waiting(f"{server.key} is being read", server.key)
+    sites = sorted({member.data_center for member in place.situation.servers} - {""})
+    if sites and not discovered.data_center:
+        refusal = f"{server.key} was not added: name its site with --site; the cluster has {', '.join(sites)}"
+        return Store(place.work.without_drained(entry.endpoint), refusal=refusal)
     return Copy(entry)
 
 
