@@ -39,7 +39,9 @@ ExpectEpochOption = Annotated[
 ]
 ForceOption = Annotated[
     bool,
-    typer.Option("--force", help="Replace the primary even if routers or replicas would not follow, and writes fail."),
+    typer.Option(
+        "--force", help="Replace the primary even if routers or replicas would not follow, or would lack a write."
+    ),
 ]
 SkipHooksOption = Annotated[bool, typer.Option("--skip-hooks", help="Skip all hooks except fencing hooks.")]
 

@@ -48,6 +48,16 @@ def is_whole(fleet: Fleet) -> bool:
     return not any(next(cluster.defects(), "") for cluster in clusters)
 
 
+def _has_fork(fleet: Fleet) -> bool:
+    """Return whether a server has lost data, and `primacy topology` shows a member as forked.
+
+    Only the model knows that the rows are equal all the same. If a replica reconnects before it is read, no server
+    shows which transactions it had with the same GTIDs, so an operator has to follow the advice.
+    """
+    has_lost_data = any(member.has_lost_data for member in fleet.clusters[0].members)
+    return has_lost_data and any(member.forked for member in health_of(fleet).members)
+
+
 def recommended(fleet: Fleet) -> Option:
     """Return what `primacy status` recommends; an option without steps if there is nothing to do."""
     story = health_of(fleet).story
@@ -87,7 +97,7 @@ class Operator:
             await self._primacy.insist("policy set fleet --mode act")
             await settle(fleet, _REMEDY_S)
         for attempt in range(_MOST_REMEDIES):
-            if is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster:
+            if is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster and not _has_fork(fleet):
                 return
             if attempt == 0:
                 self._checker.tally.count(Help.ROUNDS_WITH_AN_OPERATOR)
@@ -161,10 +171,14 @@ class Operator:
         for command in commands:
             server = self._checker.truth.server_named(command.target if ":" in command.target else "")
             is_branch = any(server in cluster.members for cluster in branches)
-            is_kept = command.name == "server forget" and server is not None and not server.is_gone
+            is_kept = command.name == "server forget" and server is not None and not self._is_gone(server)
             if is_kept or (command.name == "cluster split") is not is_branch:
                 return False
         return True
+
+    def _is_gone(self, server: Server) -> bool:
+        """Return whether a member cannot be started with its data: it never returns, or has returned empty."""
+        return server.is_gone or (server.has_lost_data and server in self._checker.cluster_of(server).strays)
 
     # Work by hand.
 

@@ -25,6 +25,7 @@ from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Fault
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.session import Account, connect
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.node import Node
 from tests.simulation.promises import health_of
@@ -474,6 +475,44 @@ async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Flee
     await run(fleet, f"acknowledge --same-data {r2.key} --reason compared")
     await wait(fleet, 6)
     assert_whole(fleet, [p])
+
+
+@case(replace(WRITABLE, flavor=Flavor.MARIADB), Row.PRIMARY_FORKED, Row.LOST_DATA, node_count=1)
+async def replicas_that_an_emptied_mariadb_primary_accepts_are_not_forked(fleet: Fleet) -> None:
+    p, *replicas = fleet.clusters[0].members
+    for replica in replicas:
+        await run(fleet, f"server rule set {replica.key} must-not")
+    await inject(fleet, Action.RETURN_EMPTY, p, 0.1)
+    await wait(fleet, 8)
+    assert all(replica.channel.receives_from(p) for replica in replicas)
+    await run(fleet, f"server rule delete {replicas[0].key}")
+    await wait(fleet, 8)
+
+    assert fleet.clusters[0].published in replicas
+    assert sorted(roles(fleet)[name] for name in ("r1", "r2")) == ["primary", "replica"]
+
+
+@case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.SKIPPED, node_count=1)
+async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    await r1.write(await connect(fleet.world, r1.host, r1.key, Account.PRIMACY, 1), None)
+    await wait(fleet, 2)
+    assert not await fleet.workstation.run(f"switchover {p.key} --to {r1.key}")
+    assert "which other servers would skip" in fleet.workstation.refusal
+
+    await run(fleet, f"switchover {p.key} --to {r1.key} --force")
+    await wait(fleet, 7)
+    assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "diverged"}
+    assert health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY
+
+    await run(fleet, f"server rebuild {r2.key}")
+    await wait(fleet, 2)
+    assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "replica"}
+
+    r1.kill()
+    r2.kill()
+    await wait(fleet, 8)
+    assert fleet.clusters[0].published is p
 
 
 @case(READ_ONLY, Row.REPORTED)

@@ -188,8 +188,9 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         text_from_request(note.subcluster, "notes.subcluster", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
-        if len(note.position) > MAX_POSITION:
-            raise InvalidField("notes.position", f"is longer than {MAX_POSITION} characters")
+        for name, gtids in (("position", note.position), ("skipped", note.skipped)):
+            if len(gtids) > MAX_POSITION:
+                raise InvalidField(f"notes.{name}", f"is longer than {MAX_POSITION} characters")
     return tuple(map(_member_from_proto, notes))
 
 

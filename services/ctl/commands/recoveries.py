@@ -171,7 +171,7 @@ async def acknowledge(
         bool, typer.Option("--setback", help="Instead of recoveries, the finding primary-set-back of HOST:PORT.")
     ] = False,
     same_data: Annotated[
-        bool, typer.Option("--same-data", help="You have compared or restored the forked member at HOST:PORT.")
+        bool, typer.Option("--same-data", help="You have compared or restored the rows of the member at HOST:PORT.")
     ] = False,
     owner: Annotated[str, typer.Option(help="Your name; default: USER@HOST.")] = "",
 ) -> None:

@@ -131,6 +131,8 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
         yield "is the declared co-primary"
     if member.forked:
         yield "is forked: its GTIDs may name other rows"
+    if member.skipped:
+        yield f"has skipped {member.skipped}"
     if member.HasField("next_try_time"):
         yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
 

@@ -7,7 +7,6 @@ others only if these are configured, and otherwise `AUTO`.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -15,7 +14,7 @@ from typing import Any, Final
 
 from services.discovery.core.membership import mariadb_server_uuid
 from services.discovery.core.replica_reports import Row, Rows, reported_replicas
-from services.shared.mysql.binlog import listed_earlier_gtids
+from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
@@ -46,7 +45,6 @@ from services.shared.topology.value import altered
 _TRUE: Final = frozenset({"1", "on", "yes", "true"})
 _FALSE: Final = frozenset({"0", "off", "no", "false"})
 _STATES: Final = {state.value: state for state in GroupMemberState}
-_MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 _DAY: Final = timedelta(days=1)
 _ROLES: Final = {role.value: role for role in GroupMemberRole}
 
@@ -470,14 +468,10 @@ def _before_oldest_log(events: Rows, state: MariadbGtidState) -> str:
     first transaction shows the gap. Without `gtid_strict_mode`, a replica that needs something from there gets no
     error: it continues after the gap, as tried on MariaDB 10.11.
     """
-    listed = _MARIADB_GTID.findall(listed_earlier_gtids(events) or "")  # The last entry of a domain is its newest.
+    listed = MARIADB_GTID.findall(listed_earlier_gtids(events) or "")  # The last entry of a domain is its newest.
     position = {domain: f"{domain}-{writer}-{number}" for domain, writer, number in listed}
-    for event in events:
-        if event["Event_type"] == "Gtid" and (gtids := _MARIADB_GTID.findall(str(event["Info"] or ""))):
-            domain, writer, number = gtids[-1]  # The XID of an XA transaction comes first.
-            if int(number) > 1:
-                position.setdefault(domain, f"{domain}-{writer}-{int(number) - 1}")
-            break
+    if (first := first_listed_gtid(events)) is not None and first.number > 1:
+        position.setdefault(first.origin.partition("-")[0], str(first._replace(number=first.number - 1)))
     has_logged_nothing = bool(events) and not (position or state.binlog_state)
     return state.replica_position if has_logged_nothing else ",".join(position.values())
 

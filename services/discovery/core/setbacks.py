@@ -14,13 +14,13 @@ from datetime import datetime
 from typing import Final
 
 from services.discovery.core.replica_reports import Rows
-from services.shared.mysql.binlog import listed_earlier_gtids
+from services.shared.mysql.binlog import first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import applied_position, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Setback
-from services.shared.topology.process import has_restarted
+from services.shared.topology.process import has_restarted, start_time, started_after_start
 from services.shared.topology.server import Flavor
 
 _LONGEST_SET: Final = 100_000
@@ -48,7 +48,8 @@ def select_log_head(restarted: Instance) -> str:
     start = _log_start(restarted)
     if start is None or len(restarted.executed_gtid_set) > _LONGEST_SET:
         return ""
-    return f"SHOW BINLOG EVENTS IN {literal(start.file)} LIMIT 3"
+    count = 4 if restarted.flavor is Flavor.MARIADB else 3  # MariaDB: with the GTID of the first transaction.
+    return f"SHOW BINLOG EVENTS IN {literal(start.file)} LIMIT {count}"
 
 
 def _log_start(restarted: Instance) -> BinlogPosition | None:
@@ -68,9 +69,24 @@ def _next_file(file: str) -> str:
 def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
     """Return the transactions that a server had before the file of `select_log_head`; None = unknown."""
     state = instance.mariadb_gtid_state
-    unlogged = instance.purged_gtid_set if state is None else applied_position(instance)
+    unlogged = instance.purged_gtid_set if state is None else _applied_at_start(instance, log_head)
     logged = listed_earlier_gtids(log_head)
     return None if logged is None else ",".join(filter(None, (logged, unlogged)))
+
+
+def _applied_at_start(instance: Instance, log_head: Rows) -> str:
+    """Return the replica position of a MariaDB server, without what it is known to have applied since its start.
+
+    A power cut can leave the tables ahead of the binary log. So only the first transaction of the new file shows where
+    the applier has continued.
+    """
+    applied, first = applied_position(instance), first_listed_gtid(log_head)
+    if first is None:
+        return applied
+    return ",".join(
+        f"{domain}-{writer}-{min(last, first.number - 1) if first.origin.startswith(f'{domain}-') else last}"
+        for (domain, writer), last in newest_by_server(applied).items()
+    )
 
 
 def may_be_set_back(old: Instance, new: Instance) -> bool:
@@ -85,31 +101,64 @@ def setback_of(
     if old.server_uuid != new.server_uuid or new.group is not None:
         return None
     replicas = list(replicas)
-    is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     try:
-        setback = _newest(old, new, replicas, now, primary=primary)
-        if setback is None or setback.reused:
-            return setback
-        if _has_written(new, setback.gtid_set):
-            return replace(setback, reused=True)
-        lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
-        if setback.of_replica:
-            return setback if lacks_some and not new.read_only else None
-        # A power cut can restore the channel of a primary, which then writes and replicates at once.
-        may_have_written = primary and (not new.read_only or (old.setback is not None and not old.read_only))
-        if new.replicating and not is_in_circle and not may_have_written:
-            return None  # It receives the original transactions from its successor.
-        if new.read_only and not primary and has_restarted(old, new) and old.read_only:
-            return setback if lacks_some else None  # It was restored by hand.
-        return replace(setback, reused=_has_skipped(new, setback.gtid_set))
+        if (newest := _newest(old, new, replicas, now, primary=primary)) is None:
+            return None
+        if (setback := _remaining(newest, old, new, replicas, primary=primary)) is None:
+            return newest.earlier
+        lacking = {replica.server_uuid for replica in replicas if _lacks_lost(replica, new, setback.whole)}
+        return replace(setback, unaffected=tuple(sorted(lacking.union(setback.unaffected))))
     except GtidFormatError:
         return old.setback
+
+
+def _remaining(
+    setback: Setback, old: Instance, new: Instance, replicas: Iterable[Instance], *, primary: bool
+) -> Setback | None:
+    """Return a setback with what the server has done since; None: it has ended without harm."""
+    if setback.reused:
+        return setback
+    if _has_written(new, setback.gtid_set):
+        return replace(setback, reused=True)
+    lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
+    if setback.of_replica:
+        return setback if lacks_some and not new.read_only else None
+    is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
+    # A power cut can restore the channel of a primary, which then writes and replicates at once.
+    may_have_written = primary and (not new.read_only or (old.setback is not None and not old.read_only))
+    if new.replicating and not is_in_circle and not may_have_written:
+        return None  # It receives the original transactions from its successor.
+    if new.read_only and not primary and has_restarted(old, new) and old.read_only:
+        return setback if lacks_some else None  # It was restored by hand.
+    return replace(setback, reused=_has_skipped(new, setback.gtid_set))
+
+
+def _lacks_lost(replica: Instance, source: Instance, setback: Setback) -> bool:
+    """Return whether a replica had none of the lost GTIDs at a time when the process that had them had ended.
+
+    That is the time of its reading, or of its own start. MySQL may start with a relay log that no reading shows.
+    """
+    read_time, lost = replica.gtid_read_time, difference(source.flavor, setback.gtid_set)
+    if not lost or replica.flavor is not source.flavor or len(replica.channels) != 1:
+        return False
+    (channel,) = replica.channels
+    if not channel.gtid_positioning or not replica.reading.last_check_valid:
+        return False
+    at_start = replica.restart_gtid_set if replica.flavor is Flavor.MARIADB else None
+    if at_start is not None and started_after_start(replica, source):
+        return difference(source.flavor, lost, at_start) == lost
+    start = start_time(source)
+    is_later = read_time is not None and start is not None and read_time > start
+    return is_later and difference(source.flavor, lost, replica.executed_gtid_set, channel.received_gtid_set) == lost
 
 
 def _newest(
     old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
 ) -> Setback | None:
-    """Return the known setback of a server, extended by one that lies between the two readings."""
+    """Return the known setback of a server, extended by one that lies between the two readings.
+
+    A setback whose GTIDs were used again is kept apart, because the record may have settled it.
+    """
     known, is_new_process = old.setback, has_restarted(old, new)
     if primary:
         detected = _detect(old, new, replicas, now) if known is None or is_new_process else None
@@ -118,8 +167,12 @@ def _newest(
         detected = replace(detected, of_replica=True) if detected is not None and detected.gtid_set else None
     if known is None or detected is None:
         return known or detected
+    if known.reused:
+        earlier = difference(new.flavor, known.whole.gtid_set)
+        return replace(detected, earlier_gtid_set=earlier, earlier_process=known.process)
     lost = difference(new.flavor, ",".join(filter(None, (known.gtid_set, detected.gtid_set))))
-    return replace(known, gtid_set=lost, process=detected.process, of_replica=known.of_replica and detected.of_replica)
+    of_replica = known.of_replica and detected.of_replica
+    return replace(known, gtid_set=lost, process=detected.process, of_replica=of_replica, unaffected=())
 
 
 def _has_written(server: Instance, lost: str) -> bool:

@@ -169,6 +169,7 @@ class Requests:
             target=self._target(primary, options, expected),
             any_target=options.choose_successor,
             start_replication=options.start_replication,
+            force=options.force,
             catch_up_timeout=options.catch_up_timeout or self._node.apply_timeout,
         )
         if options.standby:

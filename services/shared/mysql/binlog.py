@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import io
+import re
 import struct
 import uuid
 from collections.abc import Iterable, Mapping
@@ -11,6 +12,7 @@ from typing import IO, Any, Final, NamedTuple
 
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
+MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 MAGIC: Final = b"\xfebin"
 HEADER: Final = struct.Struct("<IBIIIH")
 """Of each event: time, type, server ID, size, offset of the next event, flags."""
@@ -111,6 +113,15 @@ def listed_earlier_gtids(events: Iterable[Mapping[str, Any]]) -> str | None:
     """Return the same as text, from the first rows of `SHOW BINLOG EVENTS`; None: they do not include that event."""
     heads = (event for event in events if event["Event_type"] in ("Previous_gtids", "Gtid_list"))
     return next((str(head["Info"] or "").strip("[]") for head in heads), None)
+
+
+def first_listed_gtid(events: Iterable[Mapping[str, Any]]) -> Gtid | None:
+    """Return the GTID of the first transaction in rows of MariaDB's `SHOW BINLOG EVENTS`."""
+    for event in events:
+        if event["Event_type"] == "Gtid" and (gtids := MARIADB_GTID.findall(str(event["Info"] or ""))):
+            domain, writer, number = gtids[-1]  # The XID of an XA transaction comes first.
+            return Gtid(f"{domain}-{writer}-", int(number))
+    return None
 
 
 def _varint(body: IO[bytes]) -> int:

@@ -159,6 +159,25 @@ def written_as_replica(replica: Instance, primary: Instance) -> str:
     )
 
 
+def skipped_writes(server: Instance, successor: Instance, primary: Instance) -> str:
+    """Return what a MariaDB replica has written itself, and another server would skip if it were promoted.
+
+    A server resumes after its position. So it never receives a write that it lacks, and whose number it has passed.
+    """
+    if not (written := written_as_replica(successor, primary)):
+        return ""
+    known = _newest_known(server)
+    received = ",".join((server.executed_gtid_set, *(channel.received_gtid_set for channel in server.channels)))
+    reached = newest_by_server(received) if server.flavor is Flavor.MARIADB else {}
+    return ",".join(
+        f"{domain}-{writer}-{last}"
+        for (domain, writer), last in newest_by_server(written).items()
+        # A primary that was set back also lacks what was replicated, and a copy has no record of earlier writers.
+        if known.get((domain, writer), 0 if primary.setback is None else last) < last
+        if any(origin[0] == domain and origin[1] != writer and number >= last for origin, number in reached.items())
+    )
+
+
 def _newest_known(server: Instance) -> dict[tuple[int, int], int]:
     """Return the newest transaction of each domain and writer that a server is known to have had.
 

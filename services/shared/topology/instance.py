@@ -95,6 +95,24 @@ class Setback:
     reused: bool = False
     process: int = 0
     of_replica: bool = False
+    earlier_gtid_set: str = ""
+    earlier_process: int = 0
+    unaffected: tuple[str, ...] = ()
+
+    @property
+    def earlier(self) -> Setback | None:
+        """The unacknowledged setback before this one."""
+        if not self.earlier_gtid_set:
+            return None
+        return Setback(self.detect_time, self.earlier_gtid_set, reused=True, process=self.earlier_process)
+
+    @property
+    def whole(self) -> Setback:
+        """This setback and the earlier one as one; the parts of its GTID set may overlap."""
+        if not self.earlier_gtid_set:
+            return self
+        lost = ",".join(filter(None, (self.earlier_gtid_set, self.gtid_set)))
+        return Setback(self.detect_time, lost, reused=True, process=self.process, unaffected=self.unaffected)
 
 
 class Instance(Value, frozen=True):

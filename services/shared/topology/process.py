@@ -65,6 +65,12 @@ def started_after(reading: Instance, time: datetime) -> bool:
     return start is not None and start > time
 
 
+def started_after_start(later: Instance, earlier: Instance) -> bool:
+    """Return whether the process of one reading is known to be younger than that of another one."""
+    start = start_time(earlier)
+    return start is not None and started_after(later, start + _ROUNDING)
+
+
 def started_after_reading(later: Instance, earlier: Instance) -> bool:
     """Return whether the process of one probe is known to have started after another probe has read its server."""
     start, read_time = _start_by_probe(later), earlier.gtid_read_time

@@ -238,7 +238,7 @@ class Channel:
 
     def _first_of_domain(self, source: Server, domain: int) -> int | None:
         log, received = source.data, self.received.get(domain)
-        if received is None:
+        if received is None or _lacks_domain(source, domain):
             return 0
         for index, transaction in enumerate(log.history):
             # Without `gtid_strict_mode`, a number that the writer has skipped stands for its next one.
@@ -266,6 +266,9 @@ class Channel:
         source.dumps = [*(other for other in source.dumps if other.server_id != server.server_id), dump]
         self.io_state, self.io_errno, self.has_half = ThreadState.ON, 0, False
         self.is_new, heard_s = False, world.now_s
+        is_unchecked = (
+            source.release.mariadb and source.domain in self.received and _lacks_domain(source, source.domain)
+        )
 
         def is_linked() -> bool:
             return server.runs and not server.stalled and world.is_open(server.host, source.host)
@@ -287,6 +290,8 @@ class Channel:
                     self.heartbeat_count += 1
                     heard_s = self.contact_s = world.now_s
                 continue
+            if is_unchecked and not _lacks_domain(source, source.domain):
+                return  # Its first transaction makes the source check the position, as at a new connection.
             count = len(source.data.history)
             await asyncio.sleep(world.delay_s(source.host, server.host))
             while dump.sent < count and is_flowing():
@@ -371,6 +376,11 @@ class Channel:
         data.note_replicated(transaction)
         data.applying = None
         return 0
+
+
+def _lacks_domain(source: Server, domain: int) -> bool:
+    """Return whether a MariaDB source has nothing of a domain. It accepts any position: another source may serve it."""
+    return domain not in source.data.logged_position and domain not in source.data.replicated
 
 
 def _acknowledge(dump: Dump, count: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import pairwise
 from typing import Any, Final
 
 from services.discovery.core.observe import ProbeRows
@@ -43,22 +44,22 @@ def log_sizes(server: Server) -> Rows:
 
 
 def log_head(server: Server, file_name: str) -> Rows:
-    """Return the event at the head of a file that lists the earlier transactions; none if there is no such file."""
+    """Return the event that lists the transactions before a file, and on MariaDB the start of its first transaction.
+
+    There is none if there is no such file.
+    """
     data = server.data
     earlier = next((data.history[: file.start] for file in data.files if file.name == file_name), None)
     if earlier is None:
         return []
     if server.release.mariadb:
-        return [{"Event_type": "Gtid_list", "Info": f"[{_positions(*newest_by_writer(earlier).values())}]"}]
+        ends = (newer.start for file, newer in pairwise(data.files) if file.name == file_name)
+        first = data.history[len(earlier) : next(ends, None)][:1]
+        return [
+            {"Event_type": "Gtid_list", "Info": f"[{_positions(*newest_by_writer(earlier).values())}]"},
+            *({"Event_type": "Gtid", "Info": f"BEGIN GTID {transaction.mariadb_gtid}"} for transaction in first),
+        ]
     return [{"Event_type": "Previous_gtids", "Info": str(Gtids(earlier))}]
-
-
-def _oldest_events(server: Server) -> Rows:
-    """Return the head of the oldest file of MariaDB, and the start of its first transaction if it has one."""
-    oldest, *newer = server.data.files
-    first = server.data.history[oldest.start : newer[0].start if newer else None][:1]
-    starts = ({"Event_type": "Gtid", "Info": f"BEGIN GTID {transaction.mariadb_gtid}"} for transaction in first)
-    return [*log_head(server, oldest.name), *starts]
 
 
 def log_events(server: Server, since: BinlogPosition) -> Rows:
@@ -291,7 +292,7 @@ _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "filters": _filters,
     "replicas": _replicas,
     "binary_log": _binary_log,
-    "oldest_events": _oldest_events,
+    "oldest_events": lambda server: log_head(server, server.data.files[0].name),
     "semi_sync": lambda server: _named(_semi_sync_variables(server, server.variables)),
     "status": _status,
     "settings": _settings,

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "fabcd7df027462e79d581b0e26061021"
+DIGEST = "a968ba27e51ac6d150ff5602fd9ded81"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

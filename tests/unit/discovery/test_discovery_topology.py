@@ -12,6 +12,7 @@ from primacy.consensus.v1 import registry_pb2
 from services.discovery.core.clusters import primary_of
 from services.discovery.core.membership import new_cluster_id
 from services.discovery.core.model import Delta, DirectoryEntry, Limits, ProbeDepth, ProbeFailure, Remembered
+from services.discovery.core.setbacks import gtids_at_start
 from services.discovery.core.topology import Topology
 from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -464,6 +465,62 @@ def test_transactions_that_are_imported_again_are_not_reused(own: int, imported:
     topology.apply(result(after, at_s=60))
     setback = topology.instances[P.key].setback
     assert (setback and setback.reused) is is_reused
+
+
+def test_second_loss_is_kept_apart_from_gtids_that_were_used_again() -> None:
+    topology = topology_of(replace(running(P, 0, 100, 2, 10), process=1), R1)
+    topology.apply(result(replace(running(P, 60, 5, 3, 12, at_start=7), process=2), at_s=60))
+    topology.apply(result(replace(running(P, 90, 5, 4, 11, at_start=11), process=3), at_s=90))
+    setback = topology.instances[P.key].setback
+    assert setback is not None
+    assert (setback.gtid_set, setback.reused, setback.process) == (f"{uuid('p')}:12", False, 3)
+    assert (setback.earlier_gtid_set, setback.earlier_process) == (f"{uuid('p')}:8-10", 2)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "read_s", "uptime_s", "count", "at_start", "is_unaffected"),
+    [
+        pytest.param(Flavor.MYSQL, 58, 100, 7, 0, True, id="read without them"),
+        pytest.param(Flavor.MYSQL, 50, 100, 7, 0, False, id="read while the old process may have run"),
+        pytest.param(Flavor.MYSQL, 58, 100, 8, 0, False, id="read with one of their GTIDs"),
+        pytest.param(Flavor.MYSQL, 59, 1, 12, 7, False, id="may have started with a relay log"),
+        pytest.param(Flavor.MARIADB, 59, 1, 12, 7, True, id="started without them"),
+        pytest.param(Flavor.MARIADB, 59, 1, 12, 8, False, id="started with one"),
+        pytest.param(Flavor.MARIADB, 59, 9, 12, 7, False, id="started while the old process may have run"),
+    ],
+)
+def test_replica_is_unaffected_by_a_setback(
+    flavor: Flavor, read_s: int, uptime_s: int, count: int, at_start: int, is_unaffected: bool
+) -> None:
+    def read(server: Instance, at_s: int, uptime_s: int, file: int, count: int, at_start: int = 0) -> Instance:
+        prefix = "0-1-" if flavor is Flavor.MARIADB else f"{uuid('p')}:1-"
+        return replace(
+            running(server, at_s, uptime_s, file, count),
+            flavor=flavor,
+            server_id=1 if server is P else 2,
+            executed_gtid_set=f"{prefix}{count}",
+            restart_gtid_set=f"{prefix}{at_start}" if at_start else None,
+            channels=tuple(replace(one, gtid_positioning=True, received_gtid_set="") for one in server.channels),
+        )
+
+    def unaffected_after(replica: Instance, at_s: int) -> tuple[str, ...]:
+        topology.apply(result(replica, at_s=at_s))
+        topology.apply(result(read(P, at_s + 10, at_s - 45, 3, 12, 7), at_s=at_s + 10))
+        setback = topology.instances[P.key].setback
+        assert setback is not None
+        return setback.unaffected
+
+    topology = topology_of(read(P, 0, 100, 2, 10), read(R1, 0, 100, 2, 7))
+    expected = (R1.server_uuid,) * is_unaffected
+    assert unaffected_after(read(R1, read_s, uptime_s, 3, count, at_start), read_s) == expected
+    assert unaffected_after(read(R1, read_s + 20, uptime_s + 20, 3, 12, at_start), read_s + 20) == expected
+
+
+@pytest.mark.parametrize(("first", "at_start"), [("0-1-8", 7), ("0-1-11", 10), ("7-9-8", 12), ("", 12)])
+def test_first_transaction_after_a_restart_shows_where_the_applier_has_continued(first: str, at_start: int) -> None:
+    replica = replace(R1, server_id=2, mariadb_gtid_state=MariadbGtidState(replica_position="0-1-12"))
+    head = [{"Event_type": "Gtid_list", "Info": "[0-1-7]"}, {"Event_type": "Gtid", "Info": f"BEGIN GTID {first}"}]
+    assert gtids_at_start(replica, head) == f"0-1-7,0-1-{at_start}"
 
 
 def test_setback_without_gtids_shows_as_a_shorter_file() -> None:

@@ -11,7 +11,9 @@ import pytest
 
 from lab.nodes.registry_items import downtime_item
 from services.recovery.core.cluster import decide
+from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.decision import Decision, Row
+from services.recovery.core.cluster.declarations import resumption
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
 from services.recovery.core.cluster.record import Closure, ClusterRecord, MemberRecord, Pause, ReplacedPrimary
 from services.recovery.core.model.finding import BlockerKind, Finding
@@ -21,7 +23,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
@@ -267,6 +269,66 @@ def test_forked_primary_that_stays_passes_the_fork_to_all_others() -> None:
     assert not decided(settled, A, B).notes
     decision = decided(settled, A, replace(B, reading=UNREADABLE), record=with_forks(record_of(UP, A, B), UP))
     assert forks(decision) == {"p": (Role.PRIMARY, False), "a": (Role.DIVERGED, True), "b": (Role.DIVERGED, True)}
+
+
+LOST = Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS)
+SPARING = replace(UP, setback=replace(LOST, unaffected=(A.server_uuid,)))
+SUSPECTED: dict[str, Any] = {"forked": True, "forked_by": PROCESS}
+
+
+@pytest.mark.parametrize(("role", "forked_by"), [(Role.REPLICA, PROCESS), (Role.DIVERGED, 0)])
+def test_mark_names_the_setback_if_that_is_its_only_reason(role: Role, forked_by: int) -> None:
+    decision = decided(replace(UP, setback=LOST), A, record=recorded(role, p={"forked": True}))
+    assert [note.forked_by for note in decision.notes if note.forked] == [forked_by]
+
+
+@pytest.mark.parametrize(
+    ("server", "facts"),
+    [
+        pytest.param(replace(UP, setback=LOST), {"a": SUSPECTED}, id="no proof"),
+        pytest.param(SPARING, {"a": {"forked": True}}, id="another reason"),
+        pytest.param(SPARING, {"a": {**SUSPECTED, "forked_by": PROCESS - 60}}, id="an earlier setback"),
+        pytest.param(SPARING, {"a": SUSPECTED, "p": {"forked": True}}, id="the primary may still be replaced"),
+    ],
+)
+def test_mark_stays(server: Instance, facts: dict[str, Any]) -> None:
+    assert "a" not in forks(decided(server, A, record=recorded(Role.DIVERGED, **facts)))
+
+
+@pytest.mark.parametrize(("file", "is_marked"), [("binlog.000002", False), ("binlog.000003", True)])
+def test_connection_to_an_ended_process_counts_as_cut_off(file: str, is_marked: bool) -> None:
+    restarted = replace(UP, setback=LOST, binlog_position=BinlogPosition("binlog.000003", 4))
+    behind = replica("a", 90, read_position=BinlogPosition(file, 4), **ON)
+    assert ("a" in forks(decided(restarted, behind, record=recorded(p={"forked": True})))) is is_marked
+
+
+@pytest.mark.parametrize(
+    ("confirmed", "set_back", "running", "is_new"),
+    [
+        pytest.param(100, 100, 100, False, id="confirmed since"),
+        pytest.param(100, 100, 160, False, id="restarted again"),
+        pytest.param(100, 160, 160, True, id="later process"),
+        pytest.param(100, 40, 40, True, id="later process with a clock that was set back"),
+    ],
+)
+def test_setback_is_settled_by_a_confirmation(confirmed: int, set_back: int, running: int, is_new: bool) -> None:
+    server = replace(A, process=running, setback=replace(LOST, process=set_back))
+    member = MemberRecord(A.server_uuid, A.key, Role.REPLICA, confirmed)
+    for record in (member, member.unconfirmed().unconfirmed()):
+        assert (new_setback(record, server) is not None) is is_new
+
+
+def test_resumption_does_not_revive_a_settled_setback() -> None:
+    compared, record = replace(A, setback=LOST), record_of(UP, A)
+    resumed = replace(record, members=resumption(record, (UP, compared)).update.notes)
+    assert not any(note.forked for note in decided(UP, compared, record=resumed).notes)
+
+
+@pytest.mark.parametrize(("confirmed", "is_marked"), [(PROCESS, False), (PROCESS - 60, True)])
+def test_second_loss_does_not_revive_a_settled_setback(confirmed: int, is_marked: bool) -> None:
+    second = Setback(NOW, f"{uuid(1)}:101", False, PROCESS + 60, False, LOST.gtid_set, LOST.process)
+    decision = decided(replace(READ_ONLY, setback=second, **RESTARTED), A, record=recorded(p={"process": confirmed}))
+    assert any(note.forked for note in decision.notes) is is_marked
 
 
 def test_rival_stops_a_failover() -> None:
@@ -529,6 +591,12 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "silent while the primary returns without its tail": (
         (replace(READ_ONLY, setback=Setback(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
         {}, Row.SILENT_AT_SETBACK, {"a": Role.DIVERGED},
+    ),
+    "marked, and has reconnected without what the primary has lost": (
+        (SPARING, A), {"record": recorded(Role.DIVERGED, a=SUSPECTED)}, Row.FORK_REFUTED, {"a": Role.FENCED},
+    ),
+    "has skipped a write of the primary, and replicates": (
+        (UP, A), {"record": recorded(a={"skipped": "0-1-32"})}, Row.SKIPPED, {"a": Role.DIVERGED},
     ),
     "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip

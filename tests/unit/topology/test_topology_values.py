@@ -301,7 +301,7 @@ FULL = Instance(
     moved=True,
     truncated_log_end=BinlogPosition("binlog.000002", 4),
     restart_gtid_set="0-1-4",
-    setback=Setback(datetime(2026, 1, 1, tzinfo=UTC), "0-1-5-7", reused=True, process=7, of_replica=True),
+    setback=Setback(datetime(2026, 1, 1, tzinfo=UTC), "0-1-5-7", True, 7, True, "0-1-2-3", 5, ("uuid",)),
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
     has_complete_log=True,

@@ -124,7 +124,8 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
     """
     primary = view.recorded_primary
     for server in (primary,) if primary is not None and primary.setback is not None else view.in_order():
-        if (setback := server.setback) is None or (setback.of_replica and not setback.reused):
+        setback = server.setback and server.setback.whole
+        if setback is None or (setback.of_replica and not setback.reused):
             continue
         text = "its position went backwards, as after a restore"
         text += f": it lost {_shown(setback.gtid_set)}" if setback.gtid_set else ""

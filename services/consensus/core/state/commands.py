@@ -216,6 +216,9 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     owes_writes: bool = False
     forked: bool = False
     stop_cause: str = ""
+    forked_by: int = 0
+    last_process: int = 0
+    skipped: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -49,6 +49,7 @@ class _Cost(NamedTuple):
         is_partial: Its filters exclude changes that another replica has, so its GTIDs understate the loss.
         is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
+        is_skipped: It has a write of its own that others would skip, so they would need a rebuild.
     """
 
     is_partial: bool
@@ -57,6 +58,7 @@ class _Cost(NamedTuple):
     commits_wait: bool
     is_alone: bool
     rule: tuple[int, bool]
+    is_skipped: bool
     is_indirect: bool
     lost_count: int
     is_slow: bool
@@ -180,6 +182,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         commits_wait=False,
         is_alone=False,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
+        is_skipped=bool(replica_set.skipped_of(replica)),
         is_indirect=holding is None,
         lost_count=0,
         is_slow=is_slow,
@@ -282,6 +285,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
     if holding.errant:
         facts.append(f"has errant transactions that {replica_set.failed.key} never had: {holding.errant}")
+    if skipped := replica_set.skipped_of(replica):
+        facts.append(f"has written {skipped}, which other servers would skip")
     if has_filters(replica) and replica_set.has_unfiltered:
         facts.append("its replication filters exclude some changes")
     if no_source := why_no_source(replica):

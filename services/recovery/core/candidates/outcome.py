@@ -49,7 +49,7 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
-from services.shared.mysql.extra_transactions import Has, logged_alone
+from services.shared.mysql.extra_transactions import Has, logged_alone, skipped_writes, written_as_replica
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
@@ -184,6 +184,12 @@ class ReplicaSet:
         if holding.errant or replica.mariadb_gtid_state is None:
             return bool(holding.errant)
         return bool(logged_alone(replica, [self.failed, *(other for other in self.reachable if other is not replica)]))
+
+    def skipped_of(self, replica: Instance) -> str:
+        """Return the writes on a MariaDB replica that another server would never receive if it were promoted."""
+        others = (self.failed, *self.replicas) if written_as_replica(replica, self.failed) else ()
+        skipped = (skipped_writes(other, replica, self.failed) for other in others if other.key != replica.key)
+        return next(filter(None, skipped), "")
 
     def is_slow(self, replica: Instance) -> bool:
         """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""

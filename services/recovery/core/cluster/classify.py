@@ -55,13 +55,18 @@ def classify(
 
 
 def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
-    """Return how a server was set back, unless the record has confirmed it since."""
-    setback = server.setback
-    if setback is None or record is None:
-        return setback
-    if setback.process == server.process:  # A clock that was set back makes a new process look older.
-        return None if match_process(server, record.process) is ProcessMatch.SAME else setback
-    return None if 0 < setback.process <= record.process else setback
+    """Return how a server was set back since the record last confirmed it."""
+    setback, confirmed = server.setback, 0 if record is None else record.process or record.last_process
+    if setback is None or _is_settled(setback.process, confirmed, server):
+        return None
+    return setback if _is_settled(setback.earlier_process, confirmed, server) else setback.whole
+
+
+def _is_settled(set_back: int, confirmed: int, server: Instance) -> bool:
+    """Return whether a process that was set back is the confirmed one, or an earlier one; 0 = not known."""
+    if set_back == server.process:  # A clock that was set back makes a new process look older.
+        return match_process(server, confirmed) is ProcessMatch.SAME
+    return 0 < set_back <= confirmed
 
 
 def is_forked(record: MemberRecord | None, server: Instance | None) -> bool:

@@ -82,8 +82,24 @@ def primary_stays_forked(_: Member, known: DecisionInput) -> bool:
 
 
 def may_have_lost_ones(member: Member, known: DecisionInput) -> bool:
-    """It is not known to lack every GTID that the primary has lost."""
+    """It is not known to lack every transaction that the primary has lost."""
     return not evidence.lacks_all_lost(member, known)
+
+
+def is_forked_by_primary(member: Member, known: DecisionInput) -> bool:
+    """It was marked only because of the last setback of the primary."""
+    return member.record.forked_by != 0 and member.record.forked_by == evidence.setback_process(known)
+
+
+def shares_history(member: Member, known: DecisionInput) -> bool:
+    """It lacks every transaction that the primary has lost, and neither the primary nor its source is forked."""
+    is_exposed = known.primary.is_forked or has_forked_source(member, known)
+    return not is_exposed and evidence.lacks_all_lost(member, known)
+
+
+def has_skipped(member: Member, _: DecisionInput) -> bool:
+    """MariaDB: a primary took a write before its promotion, and its position was past that write."""
+    return bool(member.record.skipped)
 
 
 def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:

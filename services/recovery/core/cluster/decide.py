@@ -34,7 +34,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.role import REPLACED, Role
 
 Condition = Callable[[Member, DecisionInput], bool]
-Note = Role | Callable[[Member], MemberRecord]
+Note = Role | Callable[[Member, DecisionInput], MemberRecord]
 Call = Callable[[Row, Member, DecisionInput], Iterable[Action | Wait]]
 Effect = TypeVar("Effect")
 
@@ -74,13 +74,15 @@ PUBLICATIONS: Final[Sequence[Rule[None]]] = (
 """The only writer is published without a procedure where others have done all that a procedure would do."""
 
 NOTES: Final[Sequence[Rule[Note]]] = (
+    Rule(Row.FORK_REFUTED, DEPOSED + DIVERGED, RESPONDS, [it.is_forked_by_primary, it.shares_history], do.clear_fork),
     Rule(Row.FORKED, OTHERS, ANY, [it.is_forked], do.mark_forked),
-    Rule(Row.FORK_RECEIVED, OTHERS, RESPONDS, [it.has_forked_source], do.mark_forked),
-    Rule(Row.FORK_STAYS, OTHERS, ANY, [it.primary_stays_forked, it.may_have_lost_ones], do.mark_forked),
-    Rule(Row.SILENT_AT_SETBACK, OTHERS, SILENT, [it.primary_stays_set_back], do.mark_forked),
+    Rule(Row.FORK_RECEIVED, OTHERS, RESPONDS, [it.has_forked_source], do.suspect_fork),
+    Rule(Row.FORK_STAYS, OTHERS, ANY, [it.primary_stays_forked, it.may_have_lost_ones], do.suspect_fork),
+    Rule(Row.SILENT_AT_SETBACK, OTHERS, SILENT, [it.primary_stays_set_back, it.may_have_lost_ones], do.suspect_fork),
     Rule(Row.PRIMARY_FORKED, PRIMARY, RESTARTED, [it.is_newly_forked], do.mark_forked),
     Rule(Row.FORK_ACCEPTED, PRIMARY, SAME, [it.primary_stays_forked], do.accept_fork),
     Rule(Row.WRITER_BY_DESIGN, OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
+    Rule(Row.SKIPPED, REPLICAS + FENCED + DIVERGED, ANY, [it.has_skipped], Role.DIVERGED),
     Rule(Row.CLAIM_OUTLASTED, CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
     Rule(Row.BRANCH, CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
     Rule(Row.PROMOTED_BY_HAND, REPLICAS + CLAIMED, SAME, [it.is_promoted], Role.CLAIMED),
@@ -206,7 +208,8 @@ def _with_notes(known: DecisionInput, members: Iterable[Member], rows: set[Row])
     for member in members:
         if (rule := _first_match(NOTES, member, known)) is not None:
             rows.add(rule.row)
-            note = replace(member.record, role=rule.effect) if isinstance(rule.effect, Role) else rule.effect(member)
+            effect = rule.effect
+            note = replace(member.record, role=effect) if isinstance(effect, Role) else effect(member, known)
             notes[note.server_uuid] = note
     return known.with_members([notes.get(member.record.server_uuid, member.record) for member in known.cluster.members])
 

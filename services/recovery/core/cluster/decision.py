@@ -32,6 +32,7 @@ class Row(enum.Enum):
     SWITCHED_BY_HAND = enum.auto()
     CONTEST_ENDED = enum.auto()
 
+    FORK_REFUTED = enum.auto()
     FORKED = enum.auto()
     FORK_RECEIVED = enum.auto()
     FORK_STAYS = enum.auto()
@@ -39,6 +40,7 @@ class Row(enum.Enum):
     PRIMARY_FORKED = enum.auto()
     FORK_ACCEPTED = enum.auto()
     WRITER_BY_DESIGN = enum.auto()
+    SKIPPED = enum.auto()
     CLAIM_OUTLASTED = enum.auto()
     BRANCH = enum.auto()
     PROMOTED_BY_HAND = enum.auto()

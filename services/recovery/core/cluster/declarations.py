@@ -90,7 +90,7 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
         position = "" if member.role is Role.PRIMARY else member.position
-        notes.append(replace(member.without_back_off(), role=role, process=0, position=position))
+        notes.append(replace(member.without_back_off().unconfirmed(), role=role, position=position))
     update = RecordUpdate(notes=tuple(notes), resume=True)
     return replace(declaration, effects=(*declaration.effects, "automatic recovery is on again"), update=update)
 
@@ -223,14 +223,15 @@ def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Ins
 
 
 def same_data(record: ClusterRecord, server: Instance) -> Declaration:
-    """End the fork of a member: an operator has compared or restored its rows. Its GTIDs then decide about its role."""
+    """Record that an operator has compared or restored the rows of a member. Its GTIDs then decide about its role."""
     _require_own_data(record, server)
     member = record.member(server.server_uuid)
     if member is None or member.role is Role.PRIMARY:
         raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
-    if not is_forked(member, server):
+    if not (is_forked(member, server) or member.skipped):
         return Declaration((f"the GTIDs of {server.key} are not in doubt",))
-    note = replace(member, forked=False, process=server.process if server.read_only else 0)
+    confirmed = replace(member.with_data_of_primary(), process=server.process)
+    note = confirmed if server.read_only else confirmed.unconfirmed()
     effect = f"{server.key} counts as having the rows of {record.endpoint}, as far as it has the same GTIDs"
     return Declaration((effect,), RecordUpdate(notes=(note,)))
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.cluster import evidence, remedies
-from services.recovery.core.cluster.classify import State
+from services.recovery.core.cluster.classify import State, is_forked
 from services.recovery.core.cluster.conditions import rejoin_of
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.cluster.member import Member
@@ -34,7 +34,7 @@ _REASONS: Final = {
 # Notes.
 
 
-def confirm(member: Member) -> MemberRecord:
+def confirm(member: Member, _: DecisionInput) -> MemberRecord:
     """Record its process: of the primary with its position, of others if read-only, with why replication is stopped."""
     reading = member.reading
     assert reading is not None
@@ -44,32 +44,46 @@ def confirm(member: Member) -> MemberRecord:
         return replace(member.record, process=reading.process, position=position, owes_writes=False)
     record, process = member.record, reading.process if reading.read_only else 0
     cause = stop_cause(record, reading)
-    is_unchanged = (process, cause) == (record.process, record.stop_cause)
-    return record if is_unchanged else replace(record, process=process, stop_cause=cause)
+    if (process, cause) == (record.process, record.stop_cause):
+        return record
+    return replace(record if process else record.unconfirmed(), process=process, stop_cause=cause)
 
 
-def confirm_as_replica(member: Member) -> MemberRecord:
+def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
     """Give it the role `replica`, and confirm it."""
-    return replace(confirm(member), role=Role.REPLICA)
+    return replace(confirm(member, known), role=Role.REPLICA)
 
 
-def exempt_as_replica(member: Member) -> MemberRecord:
+def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
     """Give it the role `replica` without a process, so that it may start writable."""
-    return replace(member.record, role=Role.REPLICA, process=0)
+    return replace(member.record.unconfirmed(), role=Role.REPLICA)
 
 
-def mark_forked(member: Member) -> MemberRecord:
+def mark_forked(member: Member, _: DecisionInput) -> MemberRecord:
     """Record that it is forked. It is `diverged`, unless it is the primary, awaits its fence, or is being copied."""
     role = member.role if member.role in (Role.PRIMARY, Role.DEPOSED, Role.COPYING) else Role.DIVERGED
-    return replace(member.record, role=role, forked=True)
+    is_own_fork = is_forked(member.record.with_data_of_primary(), member.reading)
+    return replace(member.record, role=role, forked=True, forked_by=0 if is_own_fork else member.record.forked_by)
 
 
-def accept_fork(member: Member) -> MemberRecord:
+def suspect_fork(member: Member, known: DecisionInput) -> MemberRecord:
+    """Record that it is forked, and whether the setback of the primary is the only reason."""
+    has_other_reason = member.role in (Role.DIVERGED, Role.COPYING) or set(member.sources) - {known.primary.key}
+    return replace(mark_forked(member, known), forked_by=0 if has_other_reason else evidence.setback_process(known))
+
+
+def clear_fork(member: Member, _: DecisionInput) -> MemberRecord:
+    """It is no longer forked. If it was `diverged`, it is `fenced` until it follows the primary."""
+    role = Role.FENCED if member.role is Role.DIVERGED else member.role
+    return replace(member.record, role=role, forked=False, forked_by=0)
+
+
+def accept_fork(member: Member, _: DecisionInput) -> MemberRecord:
     """Its data is now that of the cluster, so it is no longer forked; the members that may differ are."""
     return replace(member.record, forked=False)
 
 
-def keep(member: Member) -> MemberRecord:
+def keep(member: Member, _: DecisionInput) -> MemberRecord:
     """Leave its record as it is."""
     return member.record
 

@@ -87,8 +87,6 @@ def lost_in_restart(known: DecisionInput) -> str:
     primary, reading = known.primary, known.primary.reading
     if reading is None or reading.group is not None:
         return ""
-    setback = new_setback(primary.record, reading)
-    set_back = parsed(reading.flavor, setback.gtid_set) if setback else None
     behind = abandoned(known.situation(primary.key), reading)
     for holder in (member for member in known.cluster.responding if not member.is_forked):
         assert holder.reading is not None
@@ -99,7 +97,7 @@ def lost_in_restart(known: DecisionInput) -> str:
         evidence = (
             behind.get(holder.key) if is_comparable else None,
             still_lacking(holder, known),
-            _common(set_back, has) if is_cut_off else None,
+            _common(_newly_lost(primary), has) if is_cut_off else None,
         )
         if lost := next(filter(None, evidence), None):
             return f"{holder.key} has {lost}, which {primary.key} lacks"
@@ -111,19 +109,37 @@ def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
     primary, reading = known.primary, known.primary.reading
     if reading is None or holder.reading is None:
         return None
-    setback = new_setback(primary.record, reading)
-    set_back = parsed(reading.flavor, setback.gtid_set) if setback else None
-    not_reused = set_back and without(set_back, executed(reading))
+    lost = _newly_lost(primary)
+    not_reused = lost and without(lost, executed(reading))
     has = received(holder.reading, primary.key)
     return _common(lost_of_record(primary.record, reading), has) or _common(not_reused, has)
 
 
+def _newly_lost(primary: Member) -> GtidSet | None:
+    assert primary.reading is not None
+    setback = new_setback(primary.record, primary.reading)
+    return None if setback is None else parsed(primary.reading.flavor, setback.gtid_set)
+
+
+def setback_process(known: DecisionInput) -> int:
+    """Return the process in which the primary was last set back; 0 = none is known."""
+    reading = known.primary.reading
+    return 0 if reading is None or reading.setback is None else reading.setback.process
+
+
 def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
-    """Return whether a member that is cut off from the primary has none of the GTIDs that the primary has lost."""
+    """Return whether a member has none of the transactions that the primary has lost.
+
+    Either it is cut off from the primary and has none of these GTIDs, or discovery saw that before it reconnected.
+    """
     primary, reading = known.primary.reading, member.reading
-    if primary is None or primary.setback is None or reading is None or _is_fed(reading, primary):
+    if primary is None or primary.setback is None:
         return False
-    lost, has = parsed(primary.flavor, primary.setback.gtid_set), received(reading, primary.key)
+    if member.record.server_uuid in primary.setback.unaffected:
+        return True
+    if reading is None or _is_fed(reading, primary):
+        return False
+    lost, has = parsed(primary.flavor, primary.setback.whole.gtid_set), received(reading, primary.key)
     return bool(lost) and has is not None and type(has) is type(lost) and not _common(lost, has)
 
 

@@ -7,7 +7,7 @@ statement that needs it is sent, and stays when the journal has long evicted the
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -20,7 +20,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
-from services.shared.mysql.extra_transactions import Unknown, compare, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import Unknown, compare, skipped_writes, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -70,17 +70,19 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
         if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
             role = command_class(step).role_after(step, member.role, run.recovery)
             is_copy = (step.kind, step.state) == (StepKind.COMPARE, StepState.DONE)
-            notes += [replace(member, role=role, forked=member.forked and not is_copy)] if role is not None else []
+            member = member.with_data_of_primary() if is_copy else member
+            notes += [replace(member, role=role)] if role is not None else []
     return notes
 
 
 def notes_of_publication(
-    record: ClusterRecord | None, servers: Iterable[Instance], primary: Instance, recovery: Recovery | None = None
+    record: ClusterRecord | None, servers: Sequence[Instance], primary: Instance, recovery: Recovery | None = None
 ) -> list[MemberRecord]:
     """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
 
     Args:
         servers: Those of the cluster, as last read.
+        primary: In a recovery, as it was before its promotion.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
     doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
@@ -103,7 +105,27 @@ def notes_of_publication(
     if recovery is not None and (record is None or not record.members):
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
-    return notes
+    return notes if record is None or recovery is None else _with_skipped(notes, record, servers, primary, recovery)
+
+
+def _with_skipped(
+    notes: Iterable[MemberRecord],
+    record: ClusterRecord,
+    servers: Sequence[Instance],
+    successor: Instance,
+    recovery: Recovery,
+) -> list[MemberRecord]:
+    """Return notes with the writes of a successor that each member skips. Its first write as the primary hides them."""
+    by_uuid = {note.server_uuid: note for note in notes}
+    former = next((server for server in servers if server.key == recovery.failed), None)
+    for server in servers:
+        member = by_uuid.get(server.server_uuid) or record.member(server.server_uuid)
+        if former is None or member is None or member.server_uuid == successor.server_uuid:
+            continue
+        if skipped := skipped_writes(server, successor, former):
+            role = Role.DEPOSED if member.role in (Role.CLAIMED, Role.RIVAL) else member.role  # As consensus does.
+            by_uuid[member.server_uuid] = replace(member, role=role, skipped=skipped)
+    return list(by_uuid.values())
 
 
 def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
@@ -147,8 +169,8 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
             yield from _owed_after_rollback(record, run)
     elif recovery.kind.attaches and recovery.state.promoted:
-        forked = subject.forked and not run.is_done(StepKind.COMPARE)
-        yield replace(subject, role=Role.REPLICA, process=server.process, forked=forked, stop_cause=None)
+        attached = subject.with_data_of_primary() if run.is_done(StepKind.COMPARE) else subject
+        yield replace(attached, role=Role.REPLICA, process=server.process, stop_cause=None)
     elif recovery.change is not None:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.

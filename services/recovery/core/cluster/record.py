@@ -45,6 +45,9 @@ class MemberRecord:
             neither replaced it nor rolled back.
         forked: Its GTIDs may name other rows than on other members, so no comparison of GTIDs counts for it.
         stop_cause: None = its replication was running when it was last read.
+        forked_by: The `Setback.process` of the primary, if that setback is the only reason for `forked`; else 0.
+        last_process: While `process` is 0, the last value that it had. Setbacks up to that process are settled.
+        skipped: MariaDB: GTIDs that a primary wrote before its promotion, and that this member never receives.
     """
 
     server_uuid: str
@@ -61,12 +64,23 @@ class MemberRecord:
     owes_writes: bool = False
     forked: bool = False
     stop_cause: StopCause | None = None
+    forked_by: int = 0
+    last_process: int = 0
+    skipped: str = ""
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
         """Whether it has diverged only by transactions that no client saw committed, as of its last fence."""
         is_proven = self.errant is not None and self.errant.harmless and bool(self.errant.never_acknowledged)
         return is_proven and self.role in (Role.DIVERGED, Role.COPYING) and not self.forked
+
+    def unconfirmed(self) -> MemberRecord:
+        """Return it without a process, so that no restart is noticed."""
+        return replace(self, process=0, last_process=self.process or self.last_process)
+
+    def with_data_of_primary(self) -> MemberRecord:
+        """Return it after a copy, or after an operator has compared its rows."""
+        return replace(self, forked=False, forked_by=0, skipped="")
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -106,6 +106,9 @@ def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
         return f"a copy to {server.key} was not completed", advice
     if server.record.has_unacknowledged_surplus:
         return f"{server.key} has transactions that no client saw committed", advice | _of_later_rebuilds(known, server)
+    if skipped := server.record.skipped:
+        confirmation = Advice.of(advised.confirm_data(server.key), when="that has changed no data")
+        return f"{server.key} has skipped {skipped}, which a primary wrote before its promotion", advice | confirmation
     if server.instance is not None and server.instance.allows_anonymous:
         return f"{server.key} may have transactions that the primary lacks", advice
     return f"the data of {server.key} differs from that of the primary", advice

@@ -127,6 +127,7 @@ class Situation:
         failed: The instance that failed, or, for a switchover, the primary.
         any_target: A switchover without a named target may choose the best replica.
         start_replication: After a switchover the old primary replicates from the new one.
+        force: An operator has forced a switchover; see `RecoveryOptions`.
         automatic: No operator has requested the recovery.
         has_agent: An agent responds on the host of the failed instance, and knows its process.
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
@@ -153,6 +154,7 @@ class Situation:
     target: InstanceKey | None = None
     any_target: bool = False
     start_replication: bool = True
+    force: bool = False
     automatic: bool = False
     has_agent: bool = False
     fence: StepResult | None = None

@@ -93,7 +93,11 @@ def _recovery(situation: Situation) -> Recovery:
         successor=situation.target if is_former else None,
         extra=situation.extra,
         options=RecoveryOptions(
-            situation.target, situation.any_target, situation.start_replication, primary_donor=situation.primary_donor
+            situation.target,
+            situation.any_target,
+            situation.start_replication,
+            primary_donor=situation.primary_donor,
+            force=situation.force,
         ),
     )
 

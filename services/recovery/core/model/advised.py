@@ -55,6 +55,10 @@ def acknowledge_all() -> Request:
     return Request.of(_RECOVERY + "Acknowledge", {"all": True}, "acknowledge", "--all", *_WHY)
 
 
+def confirm_data(server: InstanceKey) -> Request:
+    return Request.of(_CLUSTER + "ConfirmData", {"instance": server}, "acknowledge", "--same-data", server, *_WHY)
+
+
 def acknowledge_setback(server: InstanceKey) -> Request:
     method = "primacy.discovery.v1.DiscoveryService/AcknowledgeSetback"
     return Request.of(method, {"instance": server}, "acknowledge", "--setback", server, *_WHY)

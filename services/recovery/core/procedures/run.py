@@ -148,6 +148,7 @@ class Run:
             "target": options.successor,
             "any_target": options.choose_successor,
             "start_replication": options.start_replication,
+            "force": options.force,
             "primary_donor": options.primary_donor,
             "catch_up_timeout": self.apply_timeout,
             "automatic": recovery.started_by == AUTOMATIC,

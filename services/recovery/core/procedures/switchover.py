@@ -314,6 +314,10 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     if has_filters(target) and choice.replica_set.has_unfiltered:
         reason = "its replication filters exclude some changes that other replicas have"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
+    if not situation.force and (skipped := choice.replica_set.skipped_of(target)):
+        reason = f"{target.key} cannot be promoted: it has written {skipped}, which other servers would skip"
+        remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{reason}; {remedy}"
     policy = situation.policy
     if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(_loss(target), policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
