@@ -20,7 +20,7 @@ from lab.nodes.suite import free_base_port
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import parse_nodes
 from services.ctl.text import strong
-from services.ctl.up.supervisor import child_command
+from services.ctl.up.processes import child_command
 from services.shared.runtime.nodes import NodeAddress
 
 NODE_COUNT: Final = 3

@@ -26,6 +26,8 @@ from services.shared.runtime.values import JOINED_FILE
 _CURRENT_NS: Final = 10_000_000_000
 """How long the state counts as current without contact with a leader: longer than elections between regions take."""
 _PROGRESS_S: Final = 1.0
+_KEEP_ALIVE_S: Final = 3.0
+"""Interval of the messages that only keep a stream alive; its readers allow for 10 s."""
 _PAUSE_S: Final = 0.05
 """Between two updates, and so the longest delay of a change. A busy log wakes this task no more often."""
 
@@ -105,7 +107,7 @@ class MemberTrust:
             count, state = self._changed.count, None if self._confirmed_at is None else self._state
             yield state_pb2.WatchTrustResponse(state=None if state is sent else state, current=self.of_api.current)
             sent = state
-            await self._changed.wait_beyond(count, _PROGRESS_S)
+            await self._changed.wait_beyond(count, _KEEP_ALIVE_S)
 
     def _set_current(self, *, current: bool) -> None:
         if current != self.of_api.current:

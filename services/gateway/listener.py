@@ -106,7 +106,19 @@ class _Protocol(H11Protocol):
 
 
 class _Server(uvicorn.Server):
-    """A uvicorn server that does not handle signals: the service does."""
+    """A uvicorn server that runs until `stopping` is set, and does not handle signals: the service does."""
+
+    def __init__(self, config: uvicorn.Config, stopping: asyncio.Event) -> None:
+        super().__init__(config)
+        self._stopping = stopping
+
+    async def main_loop(self) -> None:
+        """Renew the `Date` header each second. uvicorn's own loop wakes up ten times as often to poll for its end."""
+        while not self._stopping.is_set():
+            await self.on_tick(0)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await self._stopping.wait()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -133,7 +145,7 @@ class HttpListener:
         self._settings = settings
         self._request_s = request_s
         self.port: int = self._socket.getsockname()[1]
-        self._server: _Server | None = None
+        self._stopping = asyncio.Event()
 
     async def serve(self, app: Any) -> None:
         settings = self._settings
@@ -151,13 +163,11 @@ class HttpListener:
             timeout_keep_alive=60,
             ssl_context_factory=(lambda _config, _default: tls_context(settings)) if settings.tls_enabled else None,
         )
-        self._server = _Server(config)
-        await self._server.serve(sockets=[self._socket])
+        await _Server(config, self._stopping).serve(sockets=[self._socket])
 
     def stop(self) -> None:
         """Refuse new connections, wait up to two seconds for running requests, then stop."""
-        if self._server is not None:
-            self._server.should_exit = True
+        self._stopping.set()
 
 
 def tls_context(settings: GatewaySettings) -> ssl.SSLContext:

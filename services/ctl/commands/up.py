@@ -7,6 +7,7 @@ import contextlib
 import enum
 import os
 import signal
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated
 
@@ -30,6 +31,7 @@ from services.ctl.up.layout import (
     nodes_of,
     suite_processes,
 )
+from services.ctl.up.processes import Fork, fork_services
 from services.ctl.up.supervisor import Event, Supervisor, UpEvent, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
 from services.shared.runtime.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, Service
@@ -44,7 +46,7 @@ class Policy(enum.StrEnum):
 
 
 _CALL_TIMEOUT_S = 5.0
-_POLL_S = 1.0
+_POLL_S = 2.0
 _RECENT_RECOVERIES = 20
 _MOST_NODES = 7
 _LAST_BASE_PORT = 65535 - LAST_OFFSET - PORT_STEP * (_MOST_NODES - 1)
@@ -90,6 +92,9 @@ def up(
     (PRIMACY_DISCOVERY_POLL=1s), or in a file that PRIMACY_CONFIG names.
     """
     os.environ.setdefault(CONFIG_VARIABLE, "")  # The file of an installed node does not describe these nodes.
+    if nodes == 1 and not os.environ[CONFIG_VARIABLE]:
+        # No other node could take over, so short timers would only cost processor time.
+        os.environ.setdefault("PRIMACY_CONSENSUS_PROFILE", "wan")
     options = SuiteOptions(
         data=(data or default_data()).expanduser().absolute(),
         node_count=nodes,
@@ -108,7 +113,7 @@ def up(
         specs = suite_processes(options)
         check_ports(specs)
         check_shape(options)
-        runs_well = asyncio.run(_supervise(options, output))
+        runs_well = asyncio.run(_supervise(options, fork_services(specs), output))
     if not runs_well:
         raise typer.Exit(int(Exit.REFUSED))
 
@@ -117,12 +122,12 @@ def _absolute(path: Path | None) -> Path | None:
     return None if path is None else path.expanduser().absolute()
 
 
-async def _supervise(options: SuiteOptions, output: Output[UpEvent]) -> bool:
+async def _supervise(options: SuiteOptions, forks: Mapping[str, Fork], output: Output[UpEvent]) -> bool:
     def report(event: Event) -> None:
         output.show([event_line(event)], event_json(event))
 
     suite = Suite(nodes_of(options), _CALL_TIMEOUT_S, load_ctl_settings())
-    supervisor = Supervisor(suite_processes(options), report)
+    supervisor = Supervisor(suite_processes(options), report, forks)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, supervisor.stop)
@@ -137,7 +142,7 @@ async def _supervise(options: SuiteOptions, output: Output[UpEvent]) -> bool:
 
 async def _print_progress(supervisor: Supervisor, suite: Suite, output: Output[UpEvent]) -> None:
     """Print how to use the nodes once they listen, then each recovery when it has ended; runs until cancelled."""
-    request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES, view=recovery_pb2.RECOVERY_VIEW_FULL)
+    request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES)
     request.since_time.GetCurrentTime()
     await supervisor.all_listen()
     _print_ready(suite, output)
@@ -146,8 +151,11 @@ async def _print_progress(supervisor: Supervisor, suite: Suite, output: Output[U
     async with suite:
         while True:
             with contextlib.suppress(CtlError):  # The supervisor reports a service that is down.
-                for recovery in reversed((await suite.first(listing, suite.nodes)).recoveries):
-                    if ended(recovery) and recovery.recovery_id not in printed_ids:
+                for listed in reversed((await suite.first(listing, suite.nodes)).recoveries):
+                    if ended(listed) and listed.recovery_id not in printed_ids:
+                        wanted = recovery_pb2.GetRecoveryRequest(recovery_id=listed.recovery_id)
+                        call = RECOVERY.call(lambda stub: stub.GetRecovery, wanted)
+                        recovery = (await suite.first(call, suite.nodes)).recovery
                         printed_ids.add(recovery.recovery_id)
                         output.show(recoveries_lines([recovery]), {"event": "recovery", "recovery": recovery})
             await asyncio.sleep(_POLL_S)

@@ -11,9 +11,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
-import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -23,61 +22,11 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.text import Line, bad, dim, good, line, span_text, strong, warn
 from services.ctl.up.layout import ProcessSpec
-from services.shared.runtime.interpreter import PYTHON
+from services.ctl.up.processes import Process, start, stop
 from services.shared.runtime.values import EXIT_CONFIG
 
-_END_WITH_PARENT: Final = """\
-import ctypes, os, sys
-ctypes.CDLL(None).prctl(1, 15)  # PR_SET_PDEATHSIG, SIGTERM
-if os.getppid() == int(sys.argv[1]):  # Otherwise the parent has ended already.
-    os.execv(sys.argv[2], sys.argv[2:])
-"""
-_LOG_KEPT_BYTES: Final = 16 * 1024 * 1024
-"""A larger log is renamed (`.1`) when its process starts."""
 _TAIL_BYTES: Final = 4096
 _LINE_LENGTH: Final = 300
-
-
-def child_command(*arguments: str) -> tuple[str, ...]:
-    """Return a command line that runs Python with arguments, and gets SIGTERM when this process ends."""
-    # `preexec_fn` would fork this interpreter, which is unsafe while gRPC has threads.
-    return (*PYTHON, "-S", "-c", _END_WITH_PARENT, str(os.getpid()), *PYTHON, *arguments)
-
-
-async def start(spec: ProcessSpec) -> asyncio.subprocess.Process:
-    """Start a process with its output in its log, and without Ctrl-C of the terminal; may raise `OSError`."""
-    spec.log_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _rotate_log(spec.log_file)
-    with spec.log_file.open("ab") as log:
-        return await asyncio.create_subprocess_exec(
-            *child_command(*spec.program),
-            env={**os.environ, **spec.environment},
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-        )
-
-
-def _rotate_log(log_file: Path) -> None:
-    if log_file.exists() and log_file.stat().st_size > _LOG_KEPT_BYTES:
-        log_file.replace(log_file.with_suffix(".log.1"))
-
-
-async def stop(process: asyncio.subprocess.Process, grace_s: float, hurry: asyncio.Event) -> bool:
-    """End a process by SIGTERM, after `grace_s` or in a `hurry` by SIGKILL; return whether it ended by itself."""
-    with contextlib.suppress(ProcessLookupError):
-        process.terminate()
-    waits = [asyncio.create_task(process.wait()), asyncio.create_task(hurry.wait())]
-    await asyncio.wait(waits, timeout=grace_s, return_when=asyncio.FIRST_COMPLETED)
-    for task in waits:
-        task.cancel()
-    if process.returncode is not None:
-        return True
-    with contextlib.suppress(ProcessLookupError):
-        process.kill()
-    await process.wait()
-    return False
 
 
 async def listens(host_port: str) -> bool:
@@ -230,8 +179,14 @@ _LOOK_AGAIN_S: Final = 0.1
 class Supervisor:
     """Runs processes. `stop` stops them all; a second `stop` kills them."""
 
-    def __init__(self, specs: Sequence[ProcessSpec], report: Callable[[Event], None]) -> None:
-        """Create a supervisor of processes, which `run` starts in this order."""
+    def __init__(
+        self,
+        specs: Sequence[ProcessSpec],
+        report: Callable[[Event], None],
+        running: Mapping[str, Process] | None = None,
+    ) -> None:
+        """Create a supervisor of processes, which `run` starts in this order unless they are `running`, by name."""
+        self._running = dict(running or {})
         self._specs = tuple(specs)
         self._report = report
         self._stopping = asyncio.Event()
@@ -259,10 +214,10 @@ class Supervisor:
 
     async def _keep_running(self, spec: ProcessSpec) -> None:
         backoff = Backoff()
-        while not self._stopping.is_set():
+        while spec.name in self._running or not self._stopping.is_set():
             started = time.monotonic()
             try:
-                process = await start(spec)
+                process = self._running.pop(spec.name, None) or await start(spec)
             except OSError as error:  # The log cannot be written, or there are too many processes.
                 backoff = backoff.after_crash(timedelta())
                 self._unable.add(spec.name)
@@ -275,7 +230,7 @@ class Supervisor:
                 self._report(self._ended(spec, process, backoff))
             await self._pause(backoff.delay.total_seconds())
 
-    async def _until_end(self, spec: ProcessSpec, process: asyncio.subprocess.Process) -> bool:
+    async def _until_end(self, spec: ProcessSpec, process: Process) -> bool:
         """Wait for the end of a process; return False if it was stopped on request."""
         waits = [asyncio.create_task(process.wait()), asyncio.create_task(self._stopping.wait())]
         announcing = asyncio.create_task(self._announce(spec, process))
@@ -289,11 +244,11 @@ class Supervisor:
             for task in (*waits, announcing):
                 task.cancel()
 
-    async def _end(self, spec: ProcessSpec, process: asyncio.subprocess.Process) -> None:
+    async def _end(self, spec: ProcessSpec, process: Process) -> None:
         if process.returncode is None and not await stop(process, STOP_GRACE_S, self._hurry):
             self._report(Event(EventKind.KILLED, spec, process.pid, process.returncode))
 
-    async def _announce(self, spec: ProcessSpec, process: asyncio.subprocess.Process) -> None:
+    async def _announce(self, spec: ProcessSpec, process: Process) -> None:
         while not await listens(spec.listen):  # noqa: ASYNC110  there is no event for another process's port
             await asyncio.sleep(_LOOK_AGAIN_S)
         self._report(Event(EventKind.LISTENING, spec, process.pid))
@@ -302,7 +257,7 @@ class Supervisor:
         if len(self._listening) == len(self._specs):
             self._all_listen.set()
 
-    def _ended(self, spec: ProcessSpec, process: asyncio.subprocess.Process, backoff: Backoff) -> Event:
+    def _ended(self, spec: ProcessSpec, process: Process, backoff: Backoff) -> Event:
         words = last_words(spec.log_file)
         if process.returncode == EXIT_CONFIG:
             self._unable.add(spec.name)

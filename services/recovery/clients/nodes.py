@@ -45,6 +45,8 @@ _ROUTERS: Final = "/routers"
 _HTTP_ERRORS: Final = (OSError, ValueError, http.client.HTTPException)
 _GROUP_INTERVAL_S: Final = 1.0
 _NODE_INTERVAL_S: Final = 3.0
+_FIRST_INTERVAL_S: Final = 0.25
+"""Intervals grow from this one: the first polls find services that are still starting, and no cluster is ready then."""
 _CONNECTION_S: Final = 30.0
 """How long a connection to the gateway is used: only a new one shows that it accepts clients, and its certificate."""
 
@@ -263,9 +265,11 @@ class GroupWatch:
 
 
 async def _repeat(poll: Callable[[], Awaitable[None]], interval_s: float) -> NoReturn:
+    pause_s = _FIRST_INTERVAL_S
     while True:
         await poll()
-        await asyncio.sleep(interval_s)
+        await asyncio.sleep(pause_s)
+        pause_s = min(1.25 * pause_s, interval_s)
 
 
 async def _or_none(call: Awaitable[T]) -> T | None:

@@ -78,17 +78,17 @@ AuditTarget = Annotated[str, BeforeValidator(parse_audit_target)]
 
 def parse_exporter(value: object) -> str:
     """Return the name of a span exporter, empty = none; raise `ValueError` if it is not installed."""
-    return _installed("spans", entry_points(group=EXPORTERS).names, value)
+    return _installed("spans", entry_points(group=EXPORTERS).names, value) if value else ""
 
 
 def parse_metrics_exporter(value: object) -> str:
     """Check that a metrics exporter is installed, like `parse_exporter`."""
     # Prometheus reads metrics itself (`metrics`): the exporter with its name sends nothing.
-    return _installed("metrics", entry_points(group=METRICS_EXPORTERS).names - {"prometheus"}, value)
+    return _installed("metrics", entry_points(group=METRICS_EXPORTERS).names - {"prometheus"}, value) if value else ""
 
 
 def _installed(what: str, installed: set[str], value: object) -> str:
-    if value and value not in installed:
+    if value not in installed:
         raise ValueError(f"unknown exporter {value!r} for {what}; installed: {', '.join(sorted(installed))}")
     return str(value)
 

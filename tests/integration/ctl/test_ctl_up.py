@@ -62,9 +62,13 @@ async def test_node_comes_up_heals_and_stops_leaving_nothing(tmp_path: Path) -> 
         await eventually(lambda: node.said("ready"), within=60, message=lambda: node.events)
         await eventually(lambda: _leads(nodes), within=30, message="one node leads itself")
 
+        commands = {command_of(event["pid"]) for event in node.said("listening")}
+        assert commands == {command_of(node.process.pid)}, "the services are forks"
+
         victim = next(event for event in node.said("listening") if event["service"] == "analysis")
         os.kill(victim["pid"], signal.SIGKILL)
         await eventually(lambda: len(node.said("listening")) == 6, within=30, message=lambda: node.events)
+        assert b"services.analysis" in command_of(node.said("listening")[-1]["pid"]), "it imports what is installed now"
 
         node.process.terminate()
         assert await asyncio.wait_for(node.process.wait(), 30) == 0
@@ -73,6 +77,10 @@ async def test_node_comes_up_heals_and_stops_leaving_nothing(tmp_path: Path) -> 
     assert node.said("ready")[0]["console"] == f"http://127.0.0.1:{base_port + 5}/"
     assert node.events[-1] == {"event": "stopped"}
     assert not [event for event in node.said("listening") if exists(event["pid"])]
+
+
+def command_of(pid: int) -> bytes:
+    return Path(f"/proc/{pid}/cmdline").read_bytes()
 
 
 def exists(pid: int) -> bool:
