@@ -1,12 +1,17 @@
 """Updates what this node knows from the streams of discovery, analysis and consensus.
 
 A stream that breaks, ends, or is silent for too long is opened again.
+
+When a primary fails, dozens of messages follow within a moment. A follower decides nothing by them, and may share its
+cores with the leader or a server. So it leaves them in their streams until a new primary is published, the leader
+changes, or half a second has passed. None is dropped.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import partial
@@ -19,12 +24,13 @@ from primacy.consensus.v1 import consensus_pb2, journal_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
 from services.recovery.clients.consensus_client import ConsensusClient
-from services.recovery.controller.state import NodeState
+from services.recovery.controller.state import NodeState, is_primary_failure
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.servers.positions import executed
 from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
 from services.shared.registry.items import changes_registry
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.grpc_client import follow, resubscribe
 from services.shared.runtime.system import in_thread
 from services.shared.topology.convert import (
@@ -40,6 +46,10 @@ from services.shared.topology.key import InstanceKey
 log = logging.getLogger(__name__)
 
 _LEADER: Final = "consensus leader"
+_DEFERRED: Final = ("discovery", "analysis", "consensus records")
+_DEFER_S: Final = 0.5
+_DEFER_EVERY_S: Final = 5.0
+"""A follower does not fall behind for longer if many primaries fail in turn."""
 _LONG: Final = 100_000
 """Length from which a GTID set is parsed in advance."""
 
@@ -76,6 +86,9 @@ class Feeds:
         """Whether discovery has sent its complete topology: it may be starting, or sending a snapshot."""
         self._alive: dict[str, bool] = {}
         """Whether the current call of a stream has received a message; without entry: not tried yet."""
+        self._may_read = asyncio.Event()
+        self._may_read.set()
+        self._deferred_s = -math.inf
         topology = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
         with_evidence = partial(analysis_pb2.WatchFindingsRequest, view=analysis_pb2.FINDING_VIEW_FULL)
@@ -101,6 +114,8 @@ class Feeds:
         async def received(message: Any, first: bool) -> None:
             take(message, first)
             self._note(name, alive=True)
+            if name in _DEFERRED:
+                await self._may_read.wait()
 
         async def lost(problem: str) -> None:
             self._note(name, alive=False, problem=problem)
@@ -119,6 +134,7 @@ class Feeds:
             self._node_state.staleness = None
         if name == _LEADER and not alive:  # Without data from consensus, no leader is known.
             self._node_state.leadership = ConsensusLeader()
+            self._may_read.set()
             self._led(False)
         self._changed()
 
@@ -175,13 +191,23 @@ class Feeds:
         self._node_state.staleness = message.staleness.ToTimedelta() if message.HasField("staleness") else None
         self._node_state.change_conditions(message.clusters, first=first)
         if first or message.changed or message.ended:
-            self._node_state.change_findings(*judged_in(message), first=first)
+            findings = self._node_state.change_findings(*judged_in(message), first=first)
+            if not first and any(map(is_primary_failure, findings)):
+                self._defer()
             self._changed()
+
+    def _defer(self) -> None:
+        leadership, now_s = self._node_state.leadership, monotonic_s()
+        if leadership.leader and not leadership.local and now_s >= self._deferred_s + _DEFER_EVERY_S:
+            self._deferred_s = now_s
+            self._may_read.clear()
+            asyncio.get_running_loop().call_later(_DEFER_S, self._may_read.set)
 
     def _take_leader(self, message: consensus_pb2.WatchLeaderResponse, first: bool) -> None:
         leadership = leadership_from_proto(message)
         if leadership != self._node_state.leadership or first:
             self._node_state.leadership = leadership
+            self._may_read.set()
             self._led(leadership.local)
             self._changed()
 
@@ -192,7 +218,10 @@ class Feeds:
 
     def _take_primaries(self, message: journal_pb2.WatchClustersResponse, first: bool) -> None:
         if first or message.changed:
+            publications = self._node_state.publications
             self._node_state.change_primaries([primary_from_proto(primary) for primary in message.changed], first=first)
+            if self._node_state.publications != publications:
+                self._may_read.set()
             self._changed()
 
     def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:

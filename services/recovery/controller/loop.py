@@ -55,7 +55,7 @@ _RETRYING: Final = timedelta(seconds=3)
 """How long a failed primary is decided again without a survey. Later, a gate is the likely reason that nothing runs."""
 _RETRY_PAUSE_S: Final = 0.005
 """Pause between these decisions, for each such primary."""
-_SKIPPING_S: Final = 0.3
+_SKIPPING_S: Final = 0.5
 """How long a follower decides nothing after a failover has begun."""
 _MOST_PUBLISHING: Final = 16
 """Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each

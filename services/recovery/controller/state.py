@@ -42,6 +42,11 @@ _WHOLE: Final = ""
 """Key for the versions of all clusters."""
 
 
+def is_primary_failure(finding: Finding) -> bool:
+    """Return whether a finding calls for a promotion, or will once it is confirmed."""
+    return finding.kind in _UNCONFIRMED or (finding.recovery is not None and finding.recovery.counts_as_promotion)
+
+
 @dataclass
 class NodeState:
     """The newest data of all streams.
