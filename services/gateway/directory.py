@@ -108,7 +108,7 @@ class DirectoryFollower:
         )
 
     def failure_timeout_s(self, primary: PublishedPrimary) -> float:
-        """Return how long the other nodes wait for a silent primary before they replace it."""
+        """Return how long at least the other nodes wait for a silent primary before they replace it."""
         return self.policy_of(primary).failure_timeout.total_seconds()
 
     def policy_of(self, primary: PublishedPrimary) -> Policy:

@@ -298,7 +298,7 @@ class Nemesis:
             await self.hang(server)
 
     async def blip(self, server: Server) -> None:
-        """Cut a server off for less than the failure timeout."""
+        """Cut a server off for less than the default failure timeout of a cluster that is not strict."""
         with self._world.cut(server.host):
             self._changed()
             await asyncio.sleep(self._chance.uniform(1, 3.5))

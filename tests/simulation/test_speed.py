@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from dataclasses import replace
 from typing import Final
 
 import pytest
 
 from lab.sites import SemiSync
+from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.decision import Row
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet
+from tests.simulation.model.session import Account
 from tests.simulation.model.world import Link
 from tests.simulation.round_trips import layout_of, outage_s, round_trips
 from tests.simulation.rounds import play
@@ -37,6 +40,39 @@ ALL: Final = tuple(Link)
 )
 def test_round_trips_stay_within_their_budget(flavor: Flavor, durability: str, links: list[Link], budget: int) -> None:
     assert round_trips(flavor, durability, links) <= budget
+
+
+def test_work_until_the_promotion_stays_within_its_budget() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        primary, *replicas = cluster.members
+        leader, *followers = sorted(
+            (node.recovery.app for node in fleet.nodes if node.recovery), key=lambda app: not app.node.may_act
+        )
+
+        def work_of(app: RecoveryApp) -> Counter[str]:
+            state = app.node.state
+            return Counter(
+                rows=app.decisions.row_counts.total(),
+                findings=state.judgements,
+                conversions=sum(state.version_of(cluster.cluster_id)),  # Of readings and of records.
+                log_entries=max(
+                    member.loop.machine.mark.applied_index for member in fleet.installation.members.values()
+                ),
+            )
+
+        fleet.world.added_delays_s = dict.fromkeys(Link, 0.002)
+        await asyncio.sleep(4)
+        before = {app: work_of(app) for app in (leader, *followers)}
+        primary.kill()
+        outage = asyncio.create_task(outage_s(fleet))
+        assert await fleet.world.until(lambda: any(replica.admits(Account.APPLICATION) for replica in replicas), 1)
+        work = {app: work_of(app) - earlier for app, earlier in before.items()}
+        await outage
+        assert work[leader] <= Counter(rows=20, findings=4, conversions=6, log_entries=3)
+        assert all(work[app] <= Counter(rows=2, findings=1, conversions=3, log_entries=3) for app in followers)
+
+    run(script, THREE, STRICT)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -129,7 +165,9 @@ def test_reconciled_replicas_are_not_yet_reconnecting_when_a_vanished_primary_is
     async def script(fleet: Fleet) -> None:
         await asyncio.sleep(4)
         with fleet.world.cut(fleet.clusters[0].members[0].host):
-            assert await outage_s(fleet) < 7  # The failure timeout, and one interval of the probes.
+            assert (
+                await outage_s(fleet) < 4.5
+            )  # The failure timeout of a strict cluster, and one interval of the probes.
 
     outcome = play(Scenario(1, replace(layout_of(flavor, "strict"), stock_channels=True)), script=script)
     assert not outcome.violations, outcome.report()

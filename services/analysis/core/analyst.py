@@ -35,7 +35,13 @@ from services.analysis.core.model import (
     Verdicts,
 )
 from services.analysis.core.notices import Reviewer, reported_notices
-from services.analysis.core.registry import EndedRecovery, RegistryView, limits_under, limits_with_policy
+from services.analysis.core.registry import (
+    EndedRecovery,
+    RegistryView,
+    limits_under,
+    limits_with_durability,
+    limits_with_policy,
+)
 from services.analysis.core.rules import judge, trace, warn
 from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
 from services.analysis.core.view import ClusterContext, TopologyView
@@ -161,6 +167,8 @@ class Analyst:
         instance_policies = {scope.instance: policy for scope, policy in registry.policies.items() if scope.instance}
         touched |= instance_policies.keys() | self._instance_policies.keys()
         self._instance_policies = instance_policies
+        if registry.policies != before.policies:  # A durability decides how long these are waited for.
+            touched |= {key for key, server in self._view.instances.items() if server.reading.first_missed_time}
         if (limits, cluster_limits) != (self._limits, self._cluster_limits):
             self._limits, self._cluster_limits = limits, cluster_limits
             touched = set(self._view.instances)
@@ -374,6 +382,8 @@ class Analyst:
         limits = self._cluster_limits.get(instance.cluster_id, self._limits)
         if policy := self._instance_policies.get(instance.key):
             limits = limits_with_policy(limits, policy)
+        if instance.reading.first_missed_time is not None:
+            limits = limits_with_durability(limits, self._registry_view.registry, subject, replicas)
         is_closed = self._view.is_closed(instance.cluster_id)
         instance_facts = circumstances_of(
             subject, replicas, self._memory, limits, now, replaced=replaced, writes_closed=is_closed

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final
@@ -16,8 +16,9 @@ from typing import Any, Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.analysis.core.model import AnalysisLimits
+from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Registry, Scope, begin_of, end_of, scopes_of
-from services.shared.registry.policy import Durability, values_of
+from services.shared.registry.policy import DEFAULT_POLICY, Durability, effective_policy, values_of
 from services.shared.registry.settings import ANALYSIS, KNOWN
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -99,6 +100,16 @@ def limits_with_policy(limits: AnalysisLimits, policy: pb.Policy) -> AnalysisLim
     """Return limits with those values of a policy on which findings depend."""
     names = ("failure_timeout", "stall_timeout", "recover_read_only_primary")
     return replace(limits, **{name: value for name, value in values_of(policy).items() if name in names})
+
+
+def limits_with_durability(
+    limits: AnalysisLimits, registry: Registry, server: Instance, replicas: Sequence[Instance]
+) -> AnalysisLimits:
+    """Return limits with the failure timeout of a strict policy, if that was in force when a server was last read."""
+    policy = effective_policy(registry.policies, DEFAULT_POLICY, server.cluster_id, server.key)
+    if policy.durability is None or not policy.is_strict or why_not_in_force(policy.durability, server, replicas):
+        return limits
+    return replace(limits, failure_timeout=policy.failure_timeout)
 
 
 class Consequences(enum.Enum):

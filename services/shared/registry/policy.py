@@ -61,6 +61,12 @@ class WithoutObservers(enum.Enum):
     ACT = "act"
 
 
+_FAILURE_TIMEOUT: Final = timedelta(seconds=6)
+_STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=3)
+"""The default under a strict durability, where a needless failover loses nothing. It outlasts two missed heartbeats and
+a probe that times out, and leaves a gateway time to withdraw the primary."""
+
+
 def _field(default: Any, summary: str, option: str = "") -> Any:
     """Declare a field with the help of its command-line option, and the option's name if that differs."""
     return field(default=default, metadata={"summary": summary, "option": option})
@@ -83,7 +89,7 @@ class Policy:
     fence_required: bool = _field(False, "Promote only after the former primary was fenced.", "fence")
     min_observers: int | None = _field(None, "Number of nodes that must find a primary dead.", "observers")
     without_observers: WithoutObservers | None = _field(None, "What to do if fewer nodes do.", "without")
-    failure_timeout: timedelta = _field(timedelta(seconds=6), "How long a silent primary is waited for.")
+    failure_timeout: timedelta = _field(_FAILURE_TIMEOUT, "How long a silent primary is waited for.")
     stall_timeout: timedelta = _field(timedelta(seconds=30), "How long a frozen or full disk is waited for.")
     block_period: timedelta = _field(timedelta(hours=1), "Time after a promotion without another automatic one.")
     replica_wait: timedelta = _field(timedelta(seconds=60), "Wait for unreachable replicas that are ahead.")
@@ -114,6 +120,11 @@ class Policy:
     @property
     def is_strict(self) -> bool:
         return self.durability is not None and self.durability.is_strict
+
+    @property
+    def longest_failure_timeout(self) -> timedelta:
+        """The failure timeout without the shorter default of a strict durability."""
+        return _FAILURE_TIMEOUT if self.is_strict and "failure_timeout" not in self.sources else self.failure_timeout
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""
@@ -192,6 +203,7 @@ def effective_policy(
             sources |= dict.fromkeys(overrides, policies[scope])
     if "durability" in values and values["durability"].is_strict:
         values |= {"loss_rule": LossRule.LOSSLESS, "max_lost_transactions": None}
+        values.setdefault("failure_timeout", _STRICT_FAILURE_TIMEOUT)
         sources |= dict.fromkeys(("loss_rule", "max_lost_transactions"), sources["durability"])
     rank = list(Mode).index
     if "mode" in values and rank(values["mode"]) > rank(defaults.mode):

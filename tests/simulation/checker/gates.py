@@ -180,7 +180,7 @@ class Gates:
             truth.tally.violate(Violation.NEEDLESS_FAILOVER, f"{old} is replaced, although it was in service before")
         process_id, served_s = self._served.get(old, (0, 0.0))
         timeouts = (
-            policy.stall_timeout if old.stalled and old.runs and truth.reaches(old) else policy.failure_timeout
+            policy.stall_timeout if old.stalled and old.runs and truth.reaches(old) else policy.least_silence
             for policy in truth.orders.policies
         )
         silent_s = truth.world.now_s - age_s - served_s

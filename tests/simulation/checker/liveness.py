@@ -202,7 +202,7 @@ class Liveness:
         if self._works(primary) and not primary.has_lost_data:
             return self._owed_by_primary(cluster, primary)
         if successor := self._successor(cluster, primary, policy := truth.orders.policies[0]):
-            longer = max(policy.failure_timeout - Policy().failure_timeout, timedelta())
+            longer = max(policy.least_silence - Policy().least_silence, timedelta())
             evidence = f"{primary} has failed, and writes do not resume, although the policy allows {successor}"
             wait = policy.stall_timeout if primary.stalled else longer
             return _Debt(Violation.NO_FAILOVER, evidence, _REPAIR_S + wait.total_seconds())

@@ -46,7 +46,7 @@ class Policy:
     min_observers: int = 0
     prevent_cross_data_center: bool = False
     block_period: timedelta = timedelta(hours=1)
-    failure_timeout: timedelta = timedelta(seconds=6)
+    failure_timeout: timedelta | None = None
     stall_timeout: timedelta = timedelta(seconds=30)
     rescue_timeout: timedelta = timedelta(seconds=10)
     replica_wait: timedelta = timedelta(seconds=60)
@@ -64,6 +64,11 @@ class Policy:
     @property
     def is_strict(self) -> bool:
         return self.durability.startswith("strict")
+
+    @property
+    def least_silence(self) -> timedelta:
+        """How long a silent primary must be waited for."""
+        return self.failure_timeout or timedelta(seconds=3 if self.is_strict else 6)
 
     @property
     def most_lost(self) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
@@ -13,10 +14,13 @@ from services.analysis.core.analyst import Analyst
 from services.analysis.core.evidence import PeerVerdicts
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, PeerVerdict, VerdictChanges
+from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
 from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
+from services.shared.topology.server import SemiSync
 from tests.unit.analysis.builders import (
     PRIMARY,
     State,
@@ -70,6 +74,39 @@ def test_timeout_without_probes_proves_nothing(analyst: Analyst) -> None:
 def test_policy_sets_the_timeout(analyst: Analyst, scope: Scope) -> None:
     analyst.take_registry(Registry(policies={scope: policy_item(scope, failure_timeout=timedelta(seconds=2))}), at(0))
     assert [probe(analyst, seconds, LOST).actionable for seconds in (2.9, 3)] == [False, True]
+
+
+_WAITING = SemiSync(
+    clients=1,
+    source_enabled=True,
+    source_status=True,
+    waits_without_replicas=True,
+    timeout=NO_FALLBACK,
+    wait_point=AFTER_SYNC,
+)
+
+
+@pytest.mark.parametrize(
+    ("policy", "semi_sync", "timeout_s"),
+    [
+        ({"durability": Durability.STRICT}, _WAITING, 3),
+        ({"durability": Durability.STRICT, "failure_timeout": timedelta(seconds=5)}, _WAITING, 5),
+        ({"durability": Durability.STRICT}, replace(_WAITING, source_enabled=False), 6),
+        ({"durability": Durability.STRICT}, replace(_WAITING, timeout=timedelta(seconds=10)), 6),
+        ({"durability": Durability.STRICT}, SemiSync(), 6),
+        ({"durability": Durability.STRICT_CROSS_SITE}, _WAITING, 6),
+        ({"durability": Durability.SEMI_SYNC}, replace(_WAITING, timeout=timedelta(seconds=10)), 6),
+        ({}, _WAITING, 6),
+    ],
+)
+def test_default_is_shorter_only_while_a_strict_durability_is_in_force(
+    analyst: Analyst, policy: dict[str, Any], semi_sync: SemiSync, timeout_s: int
+) -> None:
+    reading = replace(failed_reading(2), first_missed_time=at(1), failure_kind=FailureKind.TIMEOUT)
+    primary = replace(a_primary(), reading=reading, semi_sync=semi_sync)
+    analyst.take(a_topology(primary, replace(LOST, reading=good_reading(2))), at(2))
+    analyst.take_registry(Registry(policies={FLEET: policy_item(FLEET, **policy)}), at(2))
+    assert f"failure timeout of {timeout_s} s" in analyst.findings()[0].description
 
 
 @pytest.mark.parametrize("number", [0, errno.ECONNREFUSED])

@@ -287,4 +287,5 @@ def absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
     if primary.semi_sync.clients != sum(map(acknowledges, situation.direct_replicas)):
         return set(absent)
     seen_times = {replica.key: replica.reading.last_seen_time for replica in situation.direct_replicas}
-    return {key for key in absent if (seen := seen_times.get(key)) and situation.now - seen < policy.failure_timeout}
+    timeout = policy.longest_failure_timeout
+    return {key for key in absent if (seen := seen_times.get(key)) and situation.now - seen < timeout}
