@@ -3,6 +3,9 @@
 A semi-synchronous cluster of each flavour has a node of its own. sysbench writes all the time (`RATE` a second). Every
 ten seconds a backup takes its locks, on the primary or on the replica, or a table is altered. Any critical verdict or
 finding, and any recovery, is false; the command then ends with 1.
+
+`TIMEOUT_S=2` makes the clusters strict, with that failure timeout. With `BUSY=1`, 8 endless loops per core run beside
+them.
 """
 
 from __future__ import annotations
@@ -14,16 +17,20 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from contextlib import nullcontext
+from datetime import timedelta
 from pathlib import Path
 from typing import Final, NoReturn
 
 from primacy.analysis.v1 import analysis_pb2
-from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from benchmarks.profiles import Profile, prepare, under_load
 from benchmarks.report import progress, report_value
 from lab import Flavor, Fleet, Lab
+from lab.busy import busy_machine
 from lab.nodes.suite import Suite, SuiteNode
+from services.shared.registry.policy import Durability
 
 BENCH: Final = "alarms"
 _LOAD: Final = Profile("steady", connections=16, transactions_per_s=int(os.environ.get("RATE", "100")))
@@ -48,11 +55,16 @@ async def _watch(lab: Lab, flavor: Flavor, directory: Path, minutes: float) -> i
     await prepare(fleet, _LOAD)
     async with Suite(fleet, directory, nodes=1) as suite, under_load(fleet.primary, _LOAD):
         await suite.settled(fleet)
+        if timeout_s := os.environ.get("TIMEOUT_S"):
+            await suite.set_policy(durability=Durability.STRICT, failure_timeout=timedelta(seconds=float(timeout_s)))
         async with asyncio.TaskGroup() as tasks:
             chores = tasks.create_task(_back_up_and_alter(fleet))
-            verdicts, critical_count = await _sample(suite.node(1), minutes)
+            is_busy = os.environ.get("BUSY") == "1" and flavor is Flavor.MYSQL  # The clusters share the machine.
+            with busy_machine(int(minutes * 60) + _PAUSE_S) if is_busy else nullcontext():
+                verdicts, critical_count = await _sample(suite.node(1), minutes)
             chores.cancel()
-        recovery_count = len(await suite.node(1).recoveries())
+        kinds = [recovery.kind for recovery in await suite.node(1).recoveries()]
+        recovery_count = sum(kind != recovery_pb2.RECOVERY_KIND_RECONCILE for kind in kinds)  # The policy causes one.
         transaction_count = int(await fleet.primary.status("Com_update"))
     for verdict, count in verdicts.items():
         report_value(BENCH, flavor.value, "samples", count, verdict=verdict)

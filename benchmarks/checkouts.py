@@ -1,14 +1,25 @@
-"""Other commits of this repository, installed so that a benchmark can run their services."""
+"""Other commits of this repository, installed so that they can be measured in turn with this checkout.
+
+`BEFORE=commit python -m benchmarks.checkouts NAME` runs a benchmark at that commit, and then here. Each commit runs its
+own benchmark, because commands and the lab change. The field `code` of each line is `before` or `now`.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Final
 
 from benchmarks.report import progress
+from lab.cache import cache_directory
 from lab.nodes.forked import REPOSITORY
+
+_COMPARING: Final = ("node",)
+"""Benchmarks that need only `primacy up` of another commit, and compare by themselves."""
 
 
 def commit_of(revision: str) -> str:
@@ -18,6 +29,11 @@ def commit_of(revision: str) -> str:
     if not commit:
         raise SystemExit(f"{revision} is no commit of this repository")
     return commit
+
+
+def checkouts(before: str) -> dict[str, Path]:
+    """Return the checkouts to measure in turn: `before` with that commit, unless it is empty, and `now`."""
+    return {"before": checkout_of(before), "now": REPOSITORY} if before else {"now": REPOSITORY}
 
 
 def checkout_of(revision: str) -> Path:
@@ -41,3 +57,22 @@ def checkout_of(revision: str) -> Path:
         subprocess.run((sys.executable, "-m", "compileall", "-q", "services", "protos"), cwd=directory, check=True)
         (directory / ".venv/.complete").touch()
     return directory
+
+
+def measured(name: str, environment: Mapping[str, str], before: str = "") -> Iterator[dict[str, object]]:
+    """Yield the lines of a benchmark, first those of the commit `before` if there is one; exit if it fails."""
+    own_before = before if name in _COMPARING else ""
+    variables = {**environment, "BEFORE": own_before, "PRIMACY_LAB_CACHE": str(cache_directory())}
+    for code, checkout in checkouts("" if own_before else before).items():
+        progress(f"{name}: {code}")
+        command = (checkout / ".venv/bin/python", "-m", f"benchmarks.{name}")
+        run = subprocess.run(command, cwd=checkout, env=variables, stdout=subprocess.PIPE, text=True, check=False)
+        if run.returncode:
+            raise SystemExit(f"benchmarks.{name} failed in {checkout}")
+        for line in map(json.loads, run.stdout.splitlines()):
+            yield line if own_before else line | {"code": code}
+
+
+if __name__ == "__main__":
+    for measurement in measured(sys.argv[1], os.environ, os.environ.get("BEFORE", "")):
+        sys.stdout.write(f"{json.dumps(measurement)}\n")

@@ -14,7 +14,7 @@ application behind a real HAProxy, `client` with one whose SQLAlchemy engine use
 `forwarder` is `kill` with each server behind a TCP forwarder, which accepts connections and then ends them.
 `upstream` is the time until a new primary imports, on both flavours: see `upstream`.
 
-With `RTT_MS` or `BEFORE`, nodes, servers and the application are in three sites: see `outages`.
+With `RTT_MS`, nodes, servers and the application are in three sites: see `outages`.
 
 `AGENT=1` measures each flavour with and without an agent on the primary's host, with the profile and with `small`, and
 ends with a table of the medians. With an agent, the killed process frees its memory at the lowest priority.
@@ -160,10 +160,10 @@ async def main() -> None:
     runs, mode = int(os.environ.get("RUNS", "10")), os.environ.get("MODE") or profile.default_mode
     flavor = os.environ.get("FLAVOR", "")
     flavors = (Flavor(flavor),) if flavor else tuple(Flavor)
-    if os.environ.get("RTT_MS") or os.environ.get("BEFORE"):
+    if os.environ.get("RTT_MS"):
         if profile.name != "small" or os.environ.get("AGENT"):
-            raise SystemExit("RTT_MS and BEFORE apply to PROFILE=small without agents")
-        await outages.compare(outages.cases_of_environment(), flavors, os.environ.get("BEFORE", ""))
+            raise SystemExit("RTT_MS applies to PROFILE=small without agents")
+        await outages.measure(outages.cases_of_environment(), flavors)
         return
     if mode not in _MODES:
         raise SystemExit(f"MODE={mode} is none of {', '.join(_MODES)}")

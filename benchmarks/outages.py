@@ -8,8 +8,8 @@ primary returns, and the next fault waits until the cluster is healthy.
 The fault follows an acknowledged write at once. The outage lasts until another server acknowledges one. The application
 has a connection to each server, as a pool or a proxy does.
 
-`MODE` is `kill` or `vanish`, `TIMEOUT_S` the failure timeout. `BEFORE=commit` measures the services of that commit too,
-in turn with those of this checkout. `python -m benchmarks.outages` measures the cases of the benchmarks page.
+`MODE` is `kill` or `vanish`, `TIMEOUT_S` the failure timeout. `python -m benchmarks.outages` measures the cases of the
+benchmarks page.
 """
 
 from __future__ import annotations
@@ -25,18 +25,15 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict, dataclass, field
-from pathlib import Path
 from typing import Final, TypeVar
 
 import pymysql
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 from pymysql.cursors import DictCursor
 
-from benchmarks.checkouts import checkout_of
 from benchmarks.report import percentile, progress, report, report_value, table
 from lab import Flavor
 from lab.eventually import eventually
-from lab.nodes.forked import REPOSITORY
 from lab.sites import CLUSTER, SITES, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
 from lab.sites.network import Host, address
 from lab.sites.node import Api, NodeUnavailable
@@ -45,6 +42,7 @@ from lab.sites.server import connect
 BENCH: Final = "failover"
 FAULTS: Final = ("kill", "vanish")
 DEFAULT_TIMEOUT_S: Final = 6
+_STRICT_TIMEOUT_S: Final = 3
 _WRITING_S: Final = 1.5
 """How long the application writes before a fault. A new leader opens its sessions at the replicas within a second."""
 _PAUSE_S: Final = 0.004
@@ -77,30 +75,36 @@ class Figures:
 
 def cases_of_environment() -> dict[Case, int]:
     """Return each case that the variables select, with its number of runs."""
-    fault, timeout_s = os.environ.get("MODE") or "kill", int(os.environ.get("TIMEOUT_S") or DEFAULT_TIMEOUT_S)
+    fault, timeout_s = os.environ.get("MODE") or "kill", int(os.environ.get("TIMEOUT_S") or 0)
     if fault not in FAULTS:
-        raise SystemExit(f"with RTT_MS or BEFORE, MODE={fault} is none of {', '.join(FAULTS)}")
+        raise SystemExit(f"with RTT_MS, MODE={fault} is none of {', '.join(FAULTS)}")
     durabilities = (os.environ.get("DURABILITY") or "semi-sync").split(",")
     delays_ms = map(int, (os.environ.get("RTT_MS") or "0").split(","))
-    cases = (Case(fault, name, rtt_ms, timeout_s) for name, rtt_ms in itertools.product(durabilities, delays_ms))
+    cases = (
+        Case(fault, name, rtt_ms, timeout_s or _default_timeout_s(name))
+        for name, rtt_ms in itertools.product(durabilities, delays_ms)
+    )
     return dict.fromkeys(cases, int(os.environ.get("RUNS") or "10"))
+
+
+def _default_timeout_s(durability: str) -> int:
+    return _STRICT_TIMEOUT_S if durability.startswith("strict") else DEFAULT_TIMEOUT_S
 
 
 def published_cases(runs: int) -> dict[Case, int]:
     """Return the cases of the benchmarks page. Those that wait for a timeout get a third of the runs."""
     kills = (Case("kill", name, rtt_ms) for name in ("semi-sync", "strict") for rtt_ms in (0, 20))
-    losses = (Case("vanish", "semi-sync"), Case("vanish", "strict"), Case("vanish", "strict", timeout_s=2))
+    losses = (
+        Case("vanish", "semi-sync"),
+        *(Case("vanish", "strict", 0, seconds) for seconds in (_STRICT_TIMEOUT_S, 2)),
+    )
     cases = dict.fromkeys(kills, runs) | dict.fromkeys(losses, math.ceil(runs / 3))
     return dict(sorted(cases.items(), key=lambda item: item[0].durability))  # The policy changes only once.
 
 
-async def compare(cases: dict[Case, int], flavors: Sequence[Flavor], before: str = "") -> None:
-    """Measure so many runs of each case, also with the services of an earlier commit; end with a table of medians."""
-    checkouts = {"before": checkout_of(before), "now": REPOSITORY} if before else {"now": REPOSITORY}
-    columns = {
-        f"{flavor.value} {code}": await _measure(cases, flavor, code, checkout)
-        for flavor, (code, checkout) in itertools.product(flavors, checkouts.items())
-    }
+async def measure(cases: dict[Case, int], flavors: Sequence[Flavor]) -> None:
+    """Measure so many runs of each case; end with a table of medians."""
+    columns = {flavor.value: await _measure(cases, flavor) for flavor in flavors}
     rows = (
         [str(case), str(runs), *(f"{percentile(column[case].outages_ms, 0.5):.0f}" for column in columns.values())]
         for case, runs in cases.items()
@@ -108,13 +112,13 @@ async def compare(cases: dict[Case, int], flavors: Sequence[Flavor], before: str
     table(["median write outage, ms", "runs", *columns], *rows)
 
 
-async def _measure(cases: dict[Case, int], flavor: Flavor, code: str, checkout: Path) -> dict[Case, Figures]:
-    progress(f"installing three sites: {flavor.value} {code}")
+async def _measure(cases: dict[Case, int], flavor: Flavor) -> dict[Case, Figures]:
+    progress(f"installing three sites: {flavor.value}")
     layout = Layout(BENCH, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True)
     measured = {case: Figures() for case in cases}
-    async with deploy(layout, applications=False, checkout=checkout) as sites:
+    async with deploy(layout, applications=False) as sites:
         clients = {site: sites.network.add_host(address(site, 2)) for site in SITES}
-        facts = {"flavor": flavor.value, "version": await sites.servers[0].variable("version"), "code": code}
+        facts = {"flavor": flavor.value, "version": await sites.servers[0].variable("version")}
         await sites.require("setting set brake.recoveries 0 --reason benchmark")
         in_force = ""
         for case, figures in measured.items():
@@ -249,6 +253,4 @@ class _Application:
 
 
 if __name__ == "__main__":
-    asyncio.run(
-        compare(published_cases(int(os.environ.get("RUNS") or "3")), list(Flavor), os.environ.get("BEFORE", ""))
-    )
+    asyncio.run(measure(published_cases(int(os.environ.get("RUNS") or "3")), list(Flavor)))

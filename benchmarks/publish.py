@@ -1,8 +1,8 @@
 """Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes that page: `make benchmarks`, as root.
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
-every benchmark succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages are measured in
-turn, and `FULL=1` adds the benchmarks that take long.
+every benchmark succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages, nodes and large
+fleets are measured in turn, and `FULL=1` adds the benchmarks that take long.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import platform
-import subprocess
 import sys
 import time
 from datetime import UTC, datetime
@@ -18,7 +17,7 @@ from typing import Final
 
 import psutil
 
-from benchmarks.checkouts import commit_of
+from benchmarks.checkouts import commit_of, measured
 from benchmarks.report import progress
 from docs.reference.benchmarks import PAGE, RESULTS, benchmarks_page
 
@@ -28,19 +27,34 @@ _Benchmark = tuple[str, str, dict[str, str]]
 _QUICK: Final[tuple[_Benchmark, ...]] = (
     ("outages", "outages", {}),
     ("round_trips", "round_trips", {}),
+    ("node", "node", {"SECONDS": "10"}),
     ("idle", "idle", {"SECONDS": "10"}),
-    ("fleet", "fleet", {"INSTANCES": "10000", "MODE": "cost,kill", "SECONDS": "5"}),
+    ("fleet", "fleet", {"INSTANCES": "1000,10000", "MODE": "early,cost,kill", "SECONDS": "5"}),
 )
 _FULL: Final[tuple[_Benchmark, ...]] = (
-    *_QUICK[:2],
+    *_QUICK[:3],
     ("idle", "idle", {"SECONDS": "60"}),
-    ("fleet", "fleet", {"INSTANCES": "1000,3000,10000", "MODE": "cost,kill", "SECONDS": "20"}),
+    ("fleet", "fleet", {"INSTANCES": "1000,3000,10000", "MODE": "early,cost,kill", "SECONDS": "20"}),
     ("agent", "failover", {"PROFILE": "large", "AGENT": "1"}),
     *(("paths", "failover", {"MODE": mode}) for mode in ("client", "haproxy", "forwarder", "leader")),
     ("planned", "planned", {}),
     ("planned", "planned", {"BUSY": "1"}),
 )
-_SELECTING: Final = ("MODE", "PROFILE", "FLAVOR", "AGENT", "DURABILITY", "RTT_MS", "INSTANCES", "BEFORE", "BUSY")
+_COMPARED: Final = ("outages", "node", "fleet")
+"""The sections that are also measured at the commit `BEFORE`."""
+_SELECTING: Final = (
+    "NODES",
+    "TIMEOUT_S",
+    "MODE",
+    "PROFILE",
+    "FLAVOR",
+    "AGENT",
+    "DURABILITY",
+    "RTT_MS",
+    "INSTANCES",
+    "BEFORE",
+    "BUSY",
+)
 """Variables of the caller that would select something other than the page states."""
 
 
@@ -60,12 +74,9 @@ def main() -> None:
     inherited = {name: value for name, value in os.environ.items() if name not in _SELECTING}
     lines: list[object] = [machine]
     for section, module, variables in _FULL if is_full else _QUICK:
-        environment = inherited | variables | ({"BEFORE": before} if module == "outages" else {})
-        command, start_s = (sys.executable, "-m", f"benchmarks.{module}"), time.monotonic()
-        run = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
-        if run.returncode:
-            raise SystemExit(f"benchmarks.{module} failed; the page is unchanged")
-        lines += ({"section": section, **json.loads(line)} for line in run.stdout.splitlines())
+        start_s = time.monotonic()
+        figures = measured(module, inherited | variables, before if section in _COMPARED else "")
+        lines += ({"section": section, **line} for line in figures)
         progress(f"{section}: {time.monotonic() - start_s:.0f} s")
     RESULTS.write_text("".join(f"{json.dumps(line)}\n" for line in lines), encoding="utf-8")
     PAGE.write_text(page := benchmarks_page(), encoding="utf-8")

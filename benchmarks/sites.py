@@ -16,6 +16,8 @@ After these cases, or alone with `MODE=agent`, an asynchronous primary is killed
 without agents, and `RUNS` times with them. `virtual_ip_ms` is the time from the promotion until the new primary accepts
 a connection at the virtual IP, and `rebuilds` shows whether the old primary could simply rejoin.
 
+`MODE=blips RUNS=5` only cuts off the site of a strict primary, for 1 s and for 2 s. `TIMEOUT_S` sets the timeout.
+
 `MODE=endurance RUNS=50` injects so many random faults into a strict cluster, which no operator touches. It ends with 1
 if a write is lost, if two servers acknowledge, or if the checksums of the servers differ.
 """
@@ -31,7 +33,7 @@ import random
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Final
 
 from primacy.recovery.v1 import health_pb2, recovery_pb2
@@ -52,9 +54,9 @@ _CASES: Final = {
     _UNMANAGED: ("vanish", "hang"),
     "async": ("cut_30s",),
     "semi-sync": ("cut_30s",),
-    _STRICT: ("cut_30s", "blip_3s", "blip_5s", "vanish", "hang", "kill"),
+    _STRICT: ("cut_30s", "blip_1s", "blip_2s", "vanish", "hang", "kill"),
 }
-_DURATIONS_S: Final = {"cut_30s": 30, "blip_3s": 3, "blip_5s": 5}
+_DURATIONS_S: Final = {"cut_30s": 30, "blip_1s": 1, "blip_2s": 2}
 """Other faults last until applications write to another server."""
 _BEHIND_S: Final = 3
 _PATIENCE_S: Final = 180
@@ -69,9 +71,13 @@ async def main() -> int:
             async with _installed(flavor) as sites:
                 is_correct &= await _endure(sites, int(os.environ.get("RUNS", "50")))
             continue
+        if mode == "blips":
+            async with _installed(flavor) as sites:
+                await _run_cases(sites, {_STRICT: ("blip_1s", "blip_2s") * int(os.environ.get("RUNS", "5"))})
+            continue
         if mode != "agent":
             async with _installed(flavor) as sites:
-                await _run_cases(sites)
+                await _run_cases(sites, _CASES)
         async with _installed(flavor, virtual_ips=True) as sites:
             rows += [await _run_agent_case(sites, count) for count in (0, int(os.environ.get("RUNS", "10")))]
     if len(rows) > 1:
@@ -88,6 +94,8 @@ async def _installed(flavor: Flavor, *, virtual_ips: bool = False) -> AsyncItera
     async with deploy(layout) as sites:
         await sites.require("setting set brake.recoveries 0 --reason benchmark")
         await _set_policy(sites, "--block-period 1s --stall-timeout 8s --rebuild-automatically")
+        if timeout_s := os.environ.get("TIMEOUT_S"):
+            await _set_policy(sites, f"--failure-timeout {timeout_s}s")
         yield sites
 
 
@@ -138,8 +146,8 @@ async def _kill_ahead(sites: Sites, *, has_agents: bool) -> dict[str, float]:
     return metrics
 
 
-async def _run_cases(sites: Sites) -> None:
-    for durability, cases in _CASES.items():
+async def _run_cases(sites: Sites, by_durability: Mapping[str, Sequence[str]]) -> None:
+    for durability, cases in by_durability.items():
         if durability != _UNMANAGED:
             await _set_policy(sites, f"--durability {durability}")
         for case in cases:

@@ -34,6 +34,22 @@ _PATHS: Final = {
     "forwarder": ("write_outage_ms", "the servers are behind TCP forwarders"),
     "leader": ("write_outage_ms", "the leading node dies with the primary"),
 }
+_NODE_ROWS: Final = {
+    ("start_to_healthy_s", ""): "from the start until healthy, s",
+    ("start_cpu_s", ""): "processor time of the start, s",
+    ("idle_percent_of_a_core", ""): "idle, % of a core for each node",
+    ("idle_pss_mb", ""): "idle, memory (PSS) for each node, MB",
+    **{
+        (metric, durability): f"`kill -9`, `{durability}`: {text}, ms"
+        for durability in ("semi-sync", "strict")
+        for metric, text in {
+            "write_outage_ms": "write outage",
+            "stated_outage_ms": "the outage that primacy states",
+            "failover_cpu_ms": "processor time of all nodes",
+            "follower_cpu_ms": "of that on followers",
+        }.items()
+    },
+}
 _FURTHER: Final = {
     "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
@@ -59,8 +75,9 @@ def benchmarks_page() -> str:
         *_paths(_where(lines, section="paths")),
         *_agent(_where(lines, section="agent")),
         *_planned(_where(lines, section="planned")),
+        *_nodes(_where(lines, section="node"), machine["before"]),
         *_idle(_where(lines, section="idle")),
-        *_fleet(_where(lines, section="fleet")),
+        *_fleet(_where(lines, section="fleet"), machine["before"]),
         "## Further benchmarks",
         "Each prints one JSON object per metric. Its module in `benchmarks/` describes its variables.",
         _table(("`make bench NAME=…`", "measures"), ((f"`{name}`", subject) for name, subject in _FURTHER.items())),
@@ -86,7 +103,7 @@ def _introduction(machine: Line) -> Iterable[str]:
 def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
     outages = _where(lines, metric="write_outage_ms")
     columns = {
-        _server(line) + (f", commit {before}" if line["code"] == "before" else ""): {
+        _server(line) + _commit(line, before): {
             "flavor": line["flavor"],
             "code": line["code"],
         }
@@ -111,7 +128,7 @@ def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
                 _fault(case),
                 f"`{case['durability']}`",
                 _where(outages, **case)[0]["n"],
-                *(_spread(*_where(outages, **case, **column)) for column in columns.values()),
+                *("".join(map(_spread, _where(outages, **case, **column))) for column in columns.values()),
             )
             for case in cases
         ),
@@ -123,7 +140,7 @@ def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
     yield (
         "- Under strict durability, the outage lasts until a replica has logged in to the new primary.\n"
         "- A host that vanishes is waited for: the [failure timeout](analysis.md#the-failure-timeout) begins with the"
-        " first missed probe, up to a second after the fault, or a sixth of a timeout below 6 s.\n"
+        " first missed probe, up to a second after the fault, or a sixth of a timeout that a policy sets below 6 s.\n"
         "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
         " than 0.5 GB; for larger ones, see [the agent](#the-agent)."
     )
@@ -225,12 +242,37 @@ def _planned(lines: Sequence[Line]) -> Iterable[str]:
         yield _table(titles, map(row, calls))
 
 
+def _nodes(lines: Sequence[Line], before: str) -> Iterable[str]:
+    def cell(metric: str, durability: str, column: Line) -> str:
+        figures = _where(lines, metric=metric, durability=durability, **column)
+        return "".join(f"{line['p50']:,.{0 if metric.endswith(('_ms', '_mb')) else 1}f}" for line in figures)
+
+    yield "## Nodes on one machine"
+    yield (
+        "`make bench NAME=node` runs one node, and then three, under `primacy up`, as the demo does. They watch three"
+        " MySQL servers. The processor time of a failover is counted from the kill to the next write."
+    )
+    columns = {
+        ("1 node" if line["nodes"] == 1 else f"{line['nodes']} nodes") + _commit(line, before): {
+            "nodes": line["nodes"],
+            "code": line["code"],
+        }
+        for line in lines
+    }
+    if columns:
+        rows = ((text, *(cell(*key, column) for column in columns.values())) for key, text in _NODE_ROWS.items())
+        yield _table(("median", *columns), rows)
+
+
 def _idle(lines: Sequence[Line]) -> Iterable[str]:
     def row(title: str, digits: int, **facts: object) -> tuple[str, ...]:
         return title, *(f"{_where(lines, service=name, **facts)[0]['value']:.{digits}f}" for name in _SERVICES)
 
     yield "## An idle node"
-    yield "Three nodes watch three servers, without TLS and metrics. Most of the memory is imported Python code."
+    yield (
+        "Three nodes watch three servers, without TLS and metrics. Each service has its own interpreter, as under"
+        " systemd. Most of the memory is imported Python code."
+    )
     yield _table(
         ("", *_SERVICES),
         (
@@ -242,24 +284,27 @@ def _idle(lines: Sequence[Line]) -> Iterable[str]:
     yield 'Consensus spends its time on the heartbeats of Raft. `consensus.profile = "wan"` sends a third as many.'
 
 
-def _fleet(lines: Sequence[Line]) -> Iterable[str]:
-    def cells(size: int) -> tuple[str, ...]:
+def _fleet(lines: Sequence[Line], before: str) -> Iterable[str]:
+    def outage(kill: Line) -> str:
+        seconds = kill["value"]
+        return f"no failover in {seconds:.0f} s" if kill["successor"] == "none" else f"{seconds * 1000:,.0f} ms"
+
+    def cells(start: Line) -> tuple[str, ...]:
+        run = _where(lines, instances=start["instances"], code=start["code"])
+
         def total(metric: str) -> float:
-            figures = _where(lines, instances=size, metric=metric)
+            figures = _where(run, metric=metric)
             return float(sum(line["value"] for line in figures if line.get("process") != "the scripted fleet"))
 
-        (ages,) = _where(lines, instances=size, metric="age_of_readings_s")
-        (start,) = _where(lines, instances=size, metric="start_to_all_published_s")
-        (kill,) = _where(lines, instances=size, metric="kill_to_successor_s")
-        outage_s = kill["value"]
+        (ages,) = _where(run, metric="age_of_readings_s")
         unfinished = f"{start['published']} of {start['clusters']} clusters after "
         return (
-            f"{size:,}",
+            f"{start['instances']:,}{_commit(start, before)}",
             f"{unfinished if start['published'] < start['clusters'] else ''}{start['value']:.0f} s",
             f"{total('cpu_percent_of_a_core'):.0f} %",
             f"{total('resident_mb'):,.0f} MB",
             f"{ages['p50']:.1f} s, {ages['p99']:.1f} s",
-            f"no failover in {outage_s:.0f} s" if kill["successor"] == "none" else f"{outage_s * 1000:,.0f} ms",
+            *("".join(map(outage, _where(run, metric=f"{when}kill_to_successor_s"))) for when in ("", "early_")),
         )
 
     yield "## Large fleets"
@@ -270,8 +315,16 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
         " another size."
     )
     yield _table(
-        ("servers", "start", "use of a core", "resident memory", "age of readings: median, p99", "write outage"),
-        map(cells, _values(lines, "instances")),
+        (
+            "servers",
+            "start",
+            "use of a core",
+            "resident memory",
+            "age of readings: median, p99",
+            "write outage",
+            "the same during the start",
+        ),
+        map(cells, sorted(_where(lines, metric="start_to_all_published_s"), key=lambda line: line["instances"])),
     )
 
 
@@ -281,6 +334,10 @@ def _where(lines: Iterable[Line], **facts: object) -> list[Line]:
 
 def _values(lines: Iterable[Line], name: str) -> list[Any]:
     return list(dict.fromkeys(line[name] for line in lines))
+
+
+def _commit(line: Line, before: str) -> str:
+    return f", commit {before}" if line["code"] == "before" else ""
 
 
 def _server(line: Line) -> str:

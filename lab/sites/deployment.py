@@ -25,7 +25,6 @@ from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
 from lab.nodes.agent import Agent, require_capabilities
 from lab.nodes.command_line import Done, primacy
-from lab.nodes.forked import REPOSITORY
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.sites.application import LOCAL_PROXY, Application, Ledger, Proxy
 from lab.sites.disk import Disk
@@ -56,12 +55,11 @@ def require_privileges() -> None:
 
 
 @contextlib.asynccontextmanager
-async def deploy(layout: Layout, *, applications: bool = True, checkout: Path = REPOSITORY) -> AsyncIterator[Sites]:
+async def deploy(layout: Layout, *, applications: bool = True) -> AsyncIterator[Sites]:
     """Yield sites whose nodes monitor the cluster and whose applications write; remove everything afterwards.
 
     Args:
         applications: False = the sites have neither applications nor proxies.
-        checkout: Has the code of the nodes and of the command line.
     """
     require_privileges()
     parent = Path(tempfile.gettempdir())
@@ -71,7 +69,7 @@ async def deploy(layout: Layout, *, applications: bool = True, checkout: Path = 
         cleanup.callback(directory.remove)
         os.chown(directory.path, -1, SERVICE_USER)
         directory.path.chmod(0o710)
-        sites = Sites(layout, directory.path, cleanup, checkout)
+        sites = Sites(layout, directory.path, cleanup)
         await sites.install()
         if applications:
             await sites.start_applications()
@@ -89,7 +87,7 @@ class Sites:
 
     direct: Application
 
-    def __init__(self, layout: Layout, directory: Path, cleanup: contextlib.AsyncExitStack, checkout: Path) -> None:
+    def __init__(self, layout: Layout, directory: Path, cleanup: contextlib.AsyncExitStack) -> None:
         self.layout = layout
         self.directory = directory
         self._distribution = find_distribution(layout.flavor)
@@ -105,7 +103,6 @@ class Sites:
         self._workstation = self.network.add_host(_WORKSTATION)
         self._etc = directory / "etc"
         self._cleanup = cleanup
-        self._checkout = checkout
         # Applications are closed after the servers and proxies, whose end interrupts commits that wait.
         self._applications = cleanup.enter_context(contextlib.ExitStack())
 
@@ -143,7 +140,6 @@ class Sites:
             *shlex.split(line),
             environment=environment if self.nodes else {},
             namespace=self._workstation.namespace,
-            checkout=self._checkout,
         )
 
     async def require(self, line: str) -> str:
@@ -331,9 +327,7 @@ class Sites:
         for site in SITES:
             environment = node_environment(site, self._etc, self.credentials, seed.endpoint) | settings
             host = self.network.add_host(node_address(site))
-            node = Node(
-                site, host, self.directory / site, environment, Api(self._workstation, site, tls, self._checkout)
-            )
+            node = Node(site, host, self.directory / site, environment, Api(self._workstation, site, tls))
             self.nodes.append(node)
             self._cleanup.callback(node.signal, signal.SIGKILL)
             self._cleanup.callback(node.api.close)

@@ -24,7 +24,7 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab import Credentials
-from lab.nodes.forked import REPOSITORY, ForkedProcess
+from lab.nodes.forked import ForkedProcess
 from lab.sites.network import SITES, Host, address
 
 CLUSTER: Final = "shop"
@@ -74,7 +74,6 @@ class Node:
                     self._directory / service,
                     namespace=self._host.namespace,
                     user=SERVICE_USER,
-                    checkout=self.api.checkout,
                 )
 
     def signal(self, number: signal.Signals, services: Iterable[str] = SERVICES) -> None:
@@ -88,14 +87,9 @@ class Node:
 
 
 class Api:
-    """The public API of one node over HTTPS. Every call may raise `NodeUnavailable`.
+    """The public API of one node over HTTPS. Every call may raise `NodeUnavailable`."""
 
-    Attributes:
-        checkout: Has the code that the node runs. Fields that only another version has are ignored.
-    """
-
-    def __init__(self, client: Host, site: str, tls: ssl.SSLContext, checkout: Path = REPOSITORY) -> None:
-        self.checkout = checkout
+    def __init__(self, client: Host, site: str, tls: ssl.SSLContext) -> None:
         self._client = client
         self._address = node_address(site)
         self._connection = http.client.HTTPSConnection(self._address, SERVICES["gateway"], timeout=5, context=tls)
@@ -114,8 +108,7 @@ class Api:
     async def recoveries(self) -> list[recovery_pb2.Recovery]:
         """Return the latest recoveries, newest first."""
         response = recovery_pb2.ListRecoveriesResponse()
-        view = {"view": "RECOVERY_VIEW_FULL"} if self.checkout == REPOSITORY else {}  # It may not know this field.
-        listed = await self._call("RecoveryService/ListRecoveries", response, pageSize=12, **view)
+        listed = await self._call("RecoveryService/ListRecoveries", response, pageSize=12, view="RECOVERY_VIEW_FULL")
         return list(listed.recoveries)
 
     async def findings(self) -> list[analysis_pb2.Finding]:
@@ -184,7 +177,7 @@ class Api:
     async def _call(self, method: str, response: _ResponseT, **request: object) -> _ResponseT:
         path = f"/{response.DESCRIPTOR.file.package}.{method}"
         body = await asyncio.to_thread(self._post, path, json.dumps(request))
-        return json_format.Parse(body, response, ignore_unknown_fields=self.checkout != REPOSITORY)
+        return json_format.Parse(body, response)
 
     def _post(self, path: str, request: str) -> bytes:
         with self._lock, self._client.entered():

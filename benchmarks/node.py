@@ -1,0 +1,244 @@
+"""What nodes cost on one machine, as `primacy up` runs them: `RUNS=3 SECONDS=10 python -m benchmarks.node`.
+
+One node, and then three, watch a semi-synchronous primary with two replicas; `NODES=3` selects one size.
+`BEFORE=commit` measures the nodes of that commit too, in turn with those of this checkout. The figures cover all
+processes of `primacy up`, itself included.
+
+| metric | meaning |
+|---|---|
+| `start_to_healthy_s` | from the start of the command, with empty stores, until each node's verdict is "healthy" |
+| `start_cpu_s` | the processor time until then |
+| `idle_percent_of_a_core` | processor time for each node while nothing happens, over `SECONDS` |
+| `idle_pss_mb` | proportional set size for each node |
+| `write_outage_ms` | from `kill -9` of the primary until another server acknowledges a write |
+| `stated_outage_ms` | what primacy has recorded for the same failovers |
+| `failover_cpu_ms` | processor time of all nodes during the write outage; `follower_cpu_ms` is that of the followers |
+
+There are `RUNS` failovers for each `DURABILITY`, by default `semi-sync,strict`. The killed primary rejoins.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import signal
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Final
+
+import grpc
+import psutil
+import pymysql
+from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
+
+from benchmarks.checkouts import checkouts
+from benchmarks.report import percentile, progress, report, table
+from lab import Fleet, Lab, LabInstance, Writer
+from lab.eventually import eventually
+from lab.nodes.registry_items import policy_item
+from lab.nodes.suite import SuiteNode, free_base_port
+from lab.process import ServerProcess
+from services.ctl.up.layout import PORT_STEP, SuiteOptions, nodes_of
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import Durability
+
+BENCH: Final = "node"
+_PATIENCE_S: Final = 120
+_SETTLE_S: Final = 3.0
+"""Lets the work after a start or a rejoin end."""
+_POLL_S: Final = 0.1
+_WARM_WRITES: Final = 100
+
+_Figures = defaultdict[tuple[str, str], list[float]]
+"""Values by metric and durability; the durability is empty where it does not apply."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Nodes:
+    """The nodes of one `primacy up`."""
+
+    process: psutil.Process
+    nodes: Sequence[SuiteNode]
+
+    def pids(self) -> list[int]:
+        return [self.process.pid, *(child.pid for child in self.process.children(recursive=True))]
+
+    def pids_of(self, node: SuiteNode) -> list[int]:
+        ports = range(node.node.base_port, node.node.base_port + PORT_STEP)
+        return [
+            child.pid
+            for child in self.process.children()
+            if any(one.status == psutil.CONN_LISTEN and one.laddr.port in ports for one in child.net_connections())
+        ]
+
+    async def healthy(self) -> None:
+        async def are_healthy() -> bool:
+            await asyncio.sleep(_POLL_S)  # Each call costs the nodes processor time.
+            for node in self.nodes:
+                health = (await node.health()).fleet
+                assert health.verdict == health_pb2.VERDICT_HEALTHY, health.summary
+            return True
+
+        await eventually(are_healthy, within=_PATIENCE_S, retry_on=grpc.aio.AioRpcError)
+
+    async def followers(self) -> list[SuiteNode]:
+        return [node for node in self.nodes if (await node.status()).role != consensus_pb2.ROLE_LEADER]
+
+    async def set_durability(self, durability: str) -> None:
+        """Set a policy and a setting with which one failover may follow another."""
+        registry, named = self.nodes[0].registry, Durability[durability.upper().replace("-", "_")]
+        policy = policy_item(FLEET, durability=named, block_period=timedelta(seconds=1))
+        request = registry_pb2.SetPolicyRequest(owner="bench", reason="benchmark", policy=policy)
+        request.update_mask.paths.append("*")
+        await registry.SetPolicy(request, timeout=10)
+        brake = registry_pb2.SetSettingRequest(owner="bench", reason="benchmark", name="brake.recoveries", value="0")
+        await registry.SetSetting(brake, timeout=10)
+
+
+async def main() -> None:
+    """Run the benchmark as the environment asks."""
+    columns: dict[str, _Figures] = {}
+    counts = map(int, (os.environ.get("NODES") or "1,3").split(","))
+    for count, (code, checkout) in itertools.product(counts, checkouts(os.environ.get("BEFORE", "")).items()):
+        progress(f"nodes: {count}, {code}")
+        figures = columns[f"{count} {code}"] = await _measure(count, checkout)
+        for (metric, durability), values in figures.items():
+            report(BENCH, "up", metric, values, nodes=count, code=code, durability=durability)
+    rows = (
+        [*key, *(f"{percentile(column[key], 0.5):.1f}" if key in column else "" for column in columns.values())]
+        for key in dict.fromkeys(itertools.chain(*columns.values()))
+    )
+    table(["median", "nodes:", *columns], *rows)
+
+
+async def _measure(count: int, checkout: Path) -> _Figures:
+    figures: _Figures = defaultdict(list)
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
+        start_s = time.monotonic()
+        async with _up(fleet, count, checkout) as nodes:
+            await nodes.healthy()
+            figures["start_to_healthy_s", ""].append(time.monotonic() - start_s)
+            figures["start_cpu_s", ""].append(sum(_cpu_s(nodes.pids()).values()))
+            for metric, value in (await _idle(nodes)).items():
+                figures[metric, ""].append(value / count)
+            primary = fleet.primary
+            for durability in (os.environ.get("DURABILITY") or "semi-sync,strict").split(","):
+                await nodes.set_durability(durability)
+                for _ in range(int(os.environ.get("RUNS") or "3")):
+                    await _complete(nodes, fleet, primary, is_strict=durability.startswith("strict"))
+                    primary, metrics = await _fail_over(nodes, fleet, primary)
+                    progress(f"{durability}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items()))
+                    for metric, value in metrics.items():
+                        figures[metric, durability].append(value)
+    return figures
+
+
+@contextlib.asynccontextmanager
+async def _up(fleet: Fleet, count: int, checkout: Path) -> AsyncIterator[_Nodes]:
+    with tempfile.TemporaryDirectory(prefix="primacy-bench-") as name:
+        directory, account, reader = Path(name), fleet.credentials.management, fleet.credentials.reader
+        options = SuiteOptions(directory / "data", count, free_base_port(count))
+        command = (
+            *("env", "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE=true", str(checkout / ".venv/bin/primacy"), "up"),
+            *(f"--nodes={count}", f"--data={options.data}", f"--base-port={options.base_port}"),
+            *(f"--mysql-user={account.user}", f"--mysql-password-file={account.password_file(directory)}"),
+            *(f"--reader-user={reader.user}", f"--reader-password-file={reader.password_file(directory)}"),
+            f"--seed={fleet.primary.endpoint}",
+        )
+        process = ServerProcess(command, directory=directory)
+        nodes = [SuiteNode(str(address), address, {}) for address in nodes_of(options)]
+        try:
+            yield _Nodes(psutil.Process(process.pid), nodes)
+        except AssertionError:
+            progress((directory / "output.log").read_text(encoding="utf-8"))
+            raise
+        finally:
+            for node in nodes:
+                await node.close()
+            process.signal(signal.SIGTERM)
+            await asyncio.to_thread(process.wait, _PATIENCE_S)
+
+
+async def _idle(nodes: _Nodes) -> dict[str, float]:
+    await asyncio.sleep(_SETTLE_S)
+    pids, seconds = nodes.pids(), float(os.environ.get("SECONDS") or "10")
+    before = _cpu_s(pids)
+    await asyncio.sleep(seconds)
+    return {
+        "idle_percent_of_a_core": sum(_cpu_s_since(before).values()) / seconds * 100,
+        "idle_pss_mb": sum(psutil.Process(pid).memory_full_info().pss for pid in pids) / 1e6,
+    }
+
+
+async def _complete(nodes: _Nodes, fleet: Fleet, primary: LabInstance, *, is_strict: bool) -> None:
+    """Start the server that was killed, and wait until the cluster is healthy and has its durability."""
+    for server in fleet:
+        await server.start("--super-read-only=ON")
+
+    async def is_complete() -> bool:
+        waits_for_ever = int(await primary.variable("rpl_semi_sync_source_timeout")) > _PATIENCE_S * 1000
+        return waits_for_ever == is_strict and await primary.status("Rpl_semi_sync_source_clients") == "2"
+
+    await eventually(is_complete, within=_PATIENCE_S, retry_on=pymysql.OperationalError)
+    await nodes.healthy()
+    await asyncio.sleep(_SETTLE_S / 2)
+
+
+async def _fail_over(nodes: _Nodes, fleet: Fleet, primary: LabInstance) -> tuple[LabInstance, dict[str, float]]:
+    """Kill the primary between two writes, so that it can rejoin; return its successor, and the metrics."""
+    pids, of_followers = nodes.pids(), [pid for node in await nodes.followers() for pid in nodes.pids_of(node)]
+    others = [server for server in fleet if server is not primary]
+    first_id = int((await primary.query("SELECT COALESCE(MAX(id), 0) + 1 AS id FROM app.writes"))[0]["id"])
+    with Writer(others, first_id=first_id + 10**6, answer_timeout_s=_PATIENCE_S) as after:
+        with Writer([primary], first_id=first_id) as earlier:
+            await eventually(lambda: earlier.count >= _WARM_WRITES, within=_PATIENCE_S)
+        before, kill_time, kill_ns = _cpu_s(pids), time.time(), primary.kill()
+        async with asyncio.timeout(_PATIENCE_S):
+            while not after.count:  # noqa: ASYNC110  The writer is a thread.
+                await asyncio.sleep(0.002)
+        used_s = _cpu_s_since(before)
+    failover = await eventually(lambda: _ended_failover(nodes.nodes[0], kill_time), within=_PATIENCE_S)
+    await primary.shutdown()
+    metrics = {
+        "write_outage_ms": (after.acknowledged[0].time_ns - kill_ns) / 1e6,
+        "stated_outage_ms": failover.outage.ToNanoseconds() / 1e6,
+        "failover_cpu_ms": sum(used_s.values()) * 1e3,
+        "follower_cpu_ms": sum(used_s[pid] for pid in of_followers) * 1e3,
+    }
+    if not failover.HasField("outage"):
+        del metrics["stated_outage_ms"]
+    return next(server for server in others if server.endpoint == after.endpoint), metrics
+
+
+async def _ended_failover(node: SuiteNode, since_time: float) -> recovery_pb2.Recovery:
+    await asyncio.sleep(_POLL_S)
+    failovers = [
+        recovery
+        for recovery in await node.recoveries()
+        if recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY and recovery.HasField("end_time")
+        if recovery.start_time.ToNanoseconds() / 1e9 > since_time
+    ]
+    assert failovers, "no failover has ended"
+    return failovers[0]
+
+
+def _cpu_s(pids: Iterable[int]) -> dict[int, float]:
+    """Return the processor time of processes from their clocks (clock_getcpuclockid(3)); proc(5) has only ticks."""
+    return {pid: time.clock_gettime(~pid << 3 | 2) for pid in pids}
+
+
+def _cpu_s_since(before: Mapping[int, float]) -> dict[int, float]:
+    return {pid: seconds - before[pid] for pid, seconds in _cpu_s(before).items()}
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
