@@ -77,6 +77,7 @@ nav:
       - concepts/safety.md
       - concepts/limits.md
       - concepts/choice.md
+      - concepts/rewind.md
       - concepts/hostile-servers.md
       - concepts/health.md
       - concepts/analysis.md

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
 
@@ -72,6 +75,13 @@ class Agent:
                 self._process = ForkedProcess(
                     "services.agent", variables_by_name, self.directory, namespace=self._namespace
                 )
+
+    async def before_start(self, port: int) -> str:
+        """Run what the drop-in runs before a server starts, and return its output."""
+        variables = (f"{FILE_VARIABLE}={self.directory / 'agent.toml'}", f"PYTHONPATH={REPOSITORY}")
+        command = ("env", *variables, sys.executable, "-m", "services.agent.rewind", str(port))
+        ended = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=True)
+        return ended.stdout.strip()
 
     def reboot(self) -> None:
         """Kill it, and let its next start see another boot: namespaces share the boot ID of the machine."""

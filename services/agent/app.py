@@ -148,7 +148,7 @@ class Agent:
         action = response.action
         await self._memory.saved()
         try:
-            if problem := self._why_outdated(response):
+            if not action.HasField("read_tail") and (problem := self._why_outdated(response)):
                 raise Refused(problem)
             result = await self._result_of(action)
         except (Refused, OSError) as error:
@@ -158,6 +158,8 @@ class Agent:
             result = pb.AgentResult(error=f"internal error: {type(error).__name__}: {error}")
         result.action_id = action.action_id
         outbox.put_nowait(result)
+        if action.read_tail.offset:  # Only the first part of a file is logged.
+            return
         facts = {"action": action.WhichOneof("kind"), "port": action.port, "fencing_token": response.fencing_token}
         log.info("agent.action", extra={**facts, "outcome": result.outcome or result.gtid_set, "error": result.error})
 
@@ -173,6 +175,8 @@ class Agent:
                 return pb.AgentResult()
             case "serve_log":
                 return await server.serve_log(action.serve_log)
+            case "read_tail":
+                return await asyncio.to_thread(server.read_tail, action.read_tail)
             case _:
                 raise Refused("this version of the agent does not have such an action")
 

@@ -18,10 +18,9 @@ from typing import IO, Final, NamedTuple
 
 from services.agent.errors import Refused
 from services.agent.process import Process
-from services.shared.mysql.binlog import GTIDS, HEADER, MAGIC, Gtid, Kind, earlier_gtids
+from services.shared.mysql.binlog import ENCRYPTED_MAGIC, GTIDS, HEADER, MAGIC, Gtid, Kind, earlier_gtids
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 
-_ENCRYPTED_MAGIC: Final = b"\xfdbin"
 _CHECKSUM: Final = 4
 _STANDALONE: Final = 0x01
 """Flag in a GTID of MariaDB: the transaction is one statement, without a commit."""
@@ -62,7 +61,7 @@ class LogFile:
             magic = file.read(len(MAGIC))
             events = _events(file, path, checksums=False) if magic == MAGIC else iter(())
             description, second = next(events, None), next(events, None)
-        if magic == _ENCRYPTED_MAGIC or (second and second.kind == Kind.START_ENCRYPTION):
+        if magic == ENCRYPTED_MAGIC or (second and second.kind == Kind.START_ENCRYPTION):
             raise Refused(f"{path} is encrypted")
         if description is None or second is None or second.kind not in (Kind.PREVIOUS_GTIDS, Kind.GTID_LIST):
             raise Refused(f"{path} does not begin like a binary log")
@@ -166,11 +165,15 @@ class History:
     server_uuid: str
     gtid_set: str
 
+    def is_own(self, gtid: Gtid) -> bool:
+        return gtid.origin.startswith(f"{self.server_uuid}:") or gtid.origin.endswith(f"-{self.server_id}-")
+
     def is_continued_by(self, gtid: Gtid, known: Sequence[GtidSet]) -> bool:
         """Return whether a transaction is the server's own, or if it or the one before it is in one of some sets."""
-        is_own = gtid.origin.startswith(f"{self.server_uuid}:") or gtid.origin.endswith(f"-{self.server_id}-")
         numbers = filter(None, (gtid.number, gtid.number - 1))
-        return is_own or any(_contains(gtids, Gtid(gtid.origin, n).as_set()) for n in numbers for gtids in known)
+        return self.is_own(gtid) or any(
+            _contains(gtids, Gtid(gtid.origin, n).as_set()) for n in numbers for gtids in known
+        )
 
 
 def files_of(process: Process, name: str) -> list[Path]:
@@ -213,7 +216,7 @@ def find_tail(
         for file in files:
             if not _contains(type(has).parse(",".join(filter(None, (gtid_set, tail.gtid_set)))), file.earlier):
                 raise Refused(f"the file before {file.path} lacks transactions")
-            for gtid, begin, end in _transactions(file, start if file is first else len(MAGIC), deadline_s):
+            for gtid, begin, end in transactions(file, start if file is first else len(MAGIC), deadline_s):
                 if isinstance(has, MariadbGtidSet):  # A position stands for all lower numbers of its domain.
                     if gtid.number <= newest.get(domain := gtid.origin.partition("-")[0], 0):
                         raise Refused(f"{gtid} in {file.path} is out of order")
@@ -234,7 +237,7 @@ def _contains(whole: GtidSet, part: GtidSet) -> bool:
     return part <= whole  # type: ignore[operator]  # One log has one flavor.
 
 
-def _transactions(file: LogFile, offset: int, deadline_s: float) -> Iterator[tuple[Gtid, int, int]]:
+def transactions(file: LogFile, offset: int, deadline_s: float) -> Iterator[tuple[Gtid, int, int]]:
     """Yield each complete transaction with its first offset and its end."""
     first, has_begun = None, False
     for event in file.events(offset):
@@ -248,7 +251,7 @@ def _transactions(file: LogFile, offset: int, deadline_s: float) -> Iterator[tup
             first, has_begun = event, event.kind == Kind.MARIADB_GTID and not event.body[12] & _STANDALONE
         elif first is not None:
             is_statement = event.kind in (Kind.QUERY, Kind.COMPRESSED_QUERY)
-            text = _statement(event) if event.kind == Kind.QUERY else b""
+            text = statement_of(event) if event.kind == Kind.QUERY else b""
             if text == b"BEGIN" or text.startswith(b"XA START") or text.endswith(b" START TRANSACTION"):
                 has_begun = True
             elif event.kind in _COMMITS or text in (b"COMMIT", b"ROLLBACK") or (is_statement and not has_begun):
@@ -256,6 +259,6 @@ def _transactions(file: LogFile, offset: int, deadline_s: float) -> Iterator[tup
                 first = None
 
 
-def _statement(event: Event) -> bytes:
+def statement_of(event: Event) -> bytes:
     schema_length, variables_length = struct.unpack_from("<8xB2xH", event.body)
     return event.body[13 + variables_length + schema_length + 1 :]

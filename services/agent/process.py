@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from services.shared.runtime.clock import boot_id
+from services.shared.runtime.clock import boot_id, boottime_ns
 
 _STATE, _FLAGS, _START, _PENDING = 0, 6, 19, 28
 """Fields of `stat` after the name; see proc_pid_stat(5)."""
@@ -142,6 +142,11 @@ def owner_of(inodes: Collection[int]) -> Process | None:
         if pid == 1 and links & files:
             raise OSError("socket activation is not supported")
     return None
+
+
+def own_age_s() -> float:
+    """Return the time since this process has started, which includes the start of its interpreter."""
+    return boottime_ns() / 1e9 - int(_stat(os.getpid(), os.getpid())[_START]) / os.sysconf("SC_CLK_TCK")
 
 
 def _user_name(uid: int) -> str:

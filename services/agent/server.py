@@ -22,6 +22,7 @@ from pyroute2 import AsyncIPRoute
 
 from services.agent import sockets
 from services.agent.binary_log import History, files_of, find_tail
+from services.agent.crashed_log import drop_in_marker, saved_tail
 from services.agent.errors import Refused
 from services.agent.firewall import Firewall
 from services.agent.memory import Memory
@@ -46,6 +47,8 @@ _CONFIRMED_S: Final = 2.5
 _SHUTDOWN_PAUSES_S: Final = (0.01, 0.04, 0.15, 0.3, 0.5)
 _RESCUE_CHECK_S, _CONNECT_S = 30.0, 4.0
 """Interval of the checks that a rescue would work, and the time for a connection, in which SYN is sent three times."""
+_PART: Final = 16 << 10
+"""Bytes of a file in one message; a node accepts twice as many from an agent."""
 _LOAD, _REACH = "load the certificate for a rescue", "reach the rescue port of its primary"
 
 Addresses = Collection[IPv4Address | IPv6Address]
@@ -69,6 +72,7 @@ class Server:
         self._free_percent: dict[str, int] = {}
         self._waits: set[tuple[int, str]] = set()
         self._stalled = False
+        self._asks_for_rewinds = False
         self._offer: ReplicationSource | None = None
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
@@ -102,6 +106,7 @@ class Server:
             rescue_port=self._settings.rescue_listener,
             has_rescue_certificate=bool(self._settings.rescue_cert_file) and _LOAD not in self._problems,
             rescue_blocked=_REACH in self._problems,
+            asks_for_rewinds=self._asks_for_rewinds,
         )
 
     async def run(self) -> None:
@@ -202,6 +207,7 @@ class Server:
                 with self._attempt("read its disks"):
                     earlier, self._waits = self._waits, process.storage_waits() if self._is_running else set()
                     self._stalled = bool(earlier & self._waits)
+                    self._asks_for_rewinds = drop_in_marker(Path(self._agent.data_dir), self.port).exists()
                     directories = {
                         process.identity.data_dir,
                         *(str(Path(index).parent) for index in process.log_indexes),
@@ -340,6 +346,11 @@ class Server:
         if self._require_ended() != process:
             raise Refused("it has restarted")
         return result
+
+    def read_tail(self, action: pb.AgentAction.ReadTail) -> pb.AgentResult:
+        """Return a part of the file that a rewind has saved; raise `Refused` or `OSError`. Blocks."""
+        with saved_tail(Path(self._agent.data_dir), action.recovery_id).open("rb") as file:
+            return pb.AgentResult(data=os.pread(file.fileno(), _PART, action.offset))
 
 
 def _check_route(host: str, port: int) -> None:

@@ -194,7 +194,8 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             },
         )
         api.add_servicers(server.grpc)
-        exports = ExportServicer(node_state, reach(node_state, recovery.keys).connection, settings.export_dir)
+        connection = reach(node_state, recovery.keys).connection
+        exports = ExportServicer(node_state, recovery.app.node.agents, connection, settings.export_dir)
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
         try:
             port = server.listen(settings.listen)

@@ -56,6 +56,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.controller.policy import Policies
+from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
 from services.recovery.core.model.step import StepKind
@@ -200,7 +201,11 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         )
         renewals = AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate)
         agents: AgentServicer = AgentServicer(
-            lambda: node, lambda: group.recovery_endpoints, renewals, lambda *request: planned_work.hand_over(*request)
+            lambda: node,
+            lambda: group.recovery_endpoints,
+            renewals,
+            lambda *request: planned_work.hand_over(*request),
+            lambda: Rewinds(app),
         )
         node = RecoveryNode(
             settings.node,

@@ -309,3 +309,15 @@ class Agents(Protocol):
         self, server: InstanceKey, replica: Instance, start: BinlogPosition, timeout: timedelta, guard: LeaseGuard
     ) -> LogOffer:
         """Offer a replica the transactions that it lacks in the binary log of an ended server, from a place on."""
+
+    def asks_for_rewinds(self, server: InstanceKey) -> bool:
+        """Return whether the agent of a server has last reported that its starts do."""
+
+    def tails(self) -> Mapping[InstanceKey, str]:
+        """Return the servers whose start waits for a rewind, each with the GTID set that it would cut."""
+
+    async def rewind(self, server: InstanceKey, recovery_id: str, gtid_set: str, guard: LeaseGuard) -> str:
+        """Have this tail of a waiting server saved and cut; return the saved file."""
+
+    async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
+        """Return the file that a rewind has saved; needs no lease."""

@@ -27,6 +27,7 @@ from lab.eventually import eventually
 from lab.sites import Server, require_privileges
 from lab.sites.application import Application, Ledger
 from lab.sites.network import Network, address
+from services.shared.mysql.binlog import HEADER, MAGIC, Kind
 from tests.install.machine import Machine
 from tests.install.page import Command, commands_of
 from tests.install.servers import start_servers
@@ -62,6 +63,16 @@ import socket, threading
 index = open("/srv/binlog.index")
 threading.Thread(target=socket.create_server(("", 3306)).accept).start()
 """
+_SERVER_UNIT: Final = """\
+[Service]
+User=nobody
+ExecStart=/opt/primacy/bin/python3 /srv/listener.py
+TimeoutStopSec=10
+"""
+_UNCLOSED_LOG: Final = MAGIC + HEADER.pack(0, Kind.FORMAT_DESCRIPTION, 1, HEADER.size, 0, 1)
+_START_TIMES: Final = "InactiveExitTimestampMonotonic,ExecMainStartTimestampMonotonic"
+_LONGEST_DELAY_US: Final = 6_000_000
+"""5 s, and the time that systemd needs to start two programs on a busy machine."""
 
 
 class Installation:
@@ -189,6 +200,33 @@ async def _add_agent(installation: Installation) -> None:
     assert "agent.problem" not in journal, journal
 
 
+async def _start_with_drop_in(installation: Installation) -> None:
+    """Start the stand-in as `mysql.service` after a crash. The leader answers through the package's drop-in."""
+    machine = installation.machines["db-c"]
+    (machine.root / "etc/systemd/system/mysql.service").write_text(_SERVER_UNIT)
+    (machine.root / "srv/binlog.index").write_text("/srv/binlog.000001\n")
+    (machine.root / "srv/binlog.000001").write_bytes(_UNCLOSED_LOG)
+
+    async def start() -> str:
+        await machine.run("systemctl daemon-reload; systemctl restart mysql; journalctl --sync")
+        times = await machine.run(f"systemctl show --value --property {_START_TIMES} mysql")
+        first_us, second_us = map(int, times.split())
+        assert abs(second_us - first_us) < _LONGEST_DELAY_US, times
+        assert (machine.root / "srv/binlog.000001").read_bytes() == _UNCLOSED_LOG
+        return await machine.run("journalctl --unit mysql --output cat | grep 'rewind' | tail --lines 1")
+
+    async def is_answered() -> bool:
+        return "no rewind: the leader knows no server of this host at port 3306" in await start()
+
+    await eventually(is_answered, within=_WITHIN_S)  # On a busy machine, a start may not wait for the answer.
+    await machine.run("test -e /var/lib/primacy-agent/rewinds-3306")
+
+    await machine.run("cd /var/lib/primacy-agent; systemctl stop primacy-agent; mv state.json state; mkfifo state.json")
+    await start()  # The drop-in hangs in a system call.
+    await machine.run("systemctl is-active mysql; cd /var/lib/primacy-agent; mv state state.json")
+    await machine.run("systemctl stop mysql; rm /etc/systemd/system/mysql.service; systemctl start primacy-agent")
+
+
 async def _reboot(installation: Installation) -> None:
     machine = installation.machines["db-a"]
     installation.report(f"reboot of {machine}")
@@ -301,6 +339,7 @@ async def _main(first: Path, second: Path) -> None:
         await _kill_primary(installation)
         figures["minutes to a tested failover and a healed cluster"] = f"{(time.monotonic() - start_s) / 60:.1f}"
         await _add_agent(installation)
+        await _start_with_drop_in(installation)
         await _reboot(installation)
         await _upgrade(installation, second)
         await _switch_over_with_hook(installation)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
 from datetime import timedelta
 from typing import Any, Final
@@ -13,26 +13,41 @@ from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.agent.firewall import BLOCKED_NS
-from services.shared.mysql.gtid import MysqlGtidSet
+from services.agent.rewind import LIMIT_S, Rewind
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.nodes import Service
-from tests.simulation.model.data import Gtids, Transaction, numbers_in, position_after
+from tests.simulation.model.data import Gtids, Transaction, position_after
 from tests.simulation.model.server import PORT, Server
 from tests.simulation.node import Installation, node_address
 from tests.simulation.processes import Process
+from tests.simulation.rewind import ModelLog
 
 _REPORT_S: Final = 1.0
 _SILENCE: Final = timedelta(seconds=3)
 _RECONNECT_S: Final = 0.5
 _BLOCKED_S: Final = BLOCKED_NS / 1e9
+_RESTART_S: Final = 1.0
 _RESCUE_PORT: Final = 13306
 
 
 class Agent:
     """It remembers the newest fencing token and the last process of its server, also across its restarts."""
 
-    def __init__(self, installation: Installation, server: Server) -> None:
+    def __init__(
+        self,
+        installation: Installation,
+        server: Server,
+        before_cut: Callable[[Server, Sequence[Transaction]], None],
+        *,
+        has_drop_in: bool,
+    ) -> None:
+        """Create it; with `has_drop_in`, a supervisor restarts the server, and each start asks for a rewind."""
+        self.has_drop_in = has_drop_in
+        self.has_power = True
+        self.drop_in: Process | None = None
+        self._before_cut = before_cut
+        self._saved: dict[str, Sequence[Transaction]] = {}
         self.server = server
         self.process: Process | None = None
         self._installation = installation
@@ -53,6 +68,30 @@ class Agent:
             self.process.kill()
             self.server.offer = ()
 
+    async def start_server(self, on_step: Callable[[str], None] = lambda _: None) -> None:
+        """Start the server as its unit does; `on_step` gets the `STEPS` of a rewind."""
+        server = self.server
+        if self.drop_in is not None:  # The unit is starting already.
+            await self._world.until(lambda: self.drop_in is None)
+            return
+        has_crashed = not (server.running or server.is_gone) and not any(
+            file.ends_with_stop for file in server.data.files[-1:]
+        )
+        if self.has_drop_in and has_crashed:
+            self.drop_in = process = self._installation.process_on(server.host)
+            rewind = Rewind(ModelLog(server, self._saved, on_step, self._before_cut), PORT, self._token)
+            nodes = [node_address(site).endpoint(Service.RECOVERY) for site in self._installation.sites]
+            await asyncio.wait([process.spawn(rewind.run(process.open_channel, nodes, LIMIT_S))])
+            process.kill()
+            self.drop_in, server.is_locked = None, False
+        if self.has_power:
+            server.start()
+        self._world.changed()
+
+    async def _supervise(self) -> None:
+        await asyncio.sleep(_RESTART_S)
+        await self.start_server()
+
     async def _watch(self) -> None:
         server = self.server
         while True:
@@ -71,6 +110,7 @@ class Agent:
             gate_closed=server.blocked_until_s > self._world.now_s,
             stalled=bool(server.stalled),
             rescue_port=_RESCUE_PORT,
+            asks_for_rewinds=self.has_drop_in,
         )
         with suppress(asyncio.InvalidStateError):
             await call.write(pb.ConnectRequest(clock_ns=self._now_ns, servers={PORT: report}, result=result))
@@ -95,7 +135,8 @@ class Agent:
         if is_current and PORT in response.assignments:
             self._set_port_rule(response.assignments[PORT].gate)
         if response.HasField("action"):
-            result = self._execute(response.action) if is_current else pb.AgentResult(error="the request is outdated")
+            is_allowed = is_current or response.action.HasField("read_tail")
+            result = self._execute(response.action) if is_allowed else pb.AgentResult(error="the request is outdated")
             result.action_id = response.action.action_id
             await self._report(call, result)
 
@@ -112,8 +153,15 @@ class Agent:
         if action.HasField("open_gate"):
             self._set_port_rule(pb.Assignment.GATE_OPEN)
             return pb.AgentResult()
+        if action.HasField("read_tail"):
+            if (saved := self._saved.get(action.read_tail.recovery_id)) is None:
+                return pb.AgentResult(error="there is no such file")
+            rows = ",".join(str(transaction.row) for transaction in saved)
+            return pb.AgentResult(data=rows.encode()[action.read_tail.offset :])
         if server.running and action.fence.process == str((server.process_id, server.boot_id)):
             self._world.note(f"  the agent kills {server}")
+            if self.has_drop_in and server.runs and not server.stalled:  # Other faults start it at their end.
+                self._world.spawn(self._supervise())
             server.kill()
         if server.running:
             return pb.AgentResult(error="its process is running")
@@ -123,17 +171,7 @@ class Agent:
             return pb.AgentResult(outcome="its process has ended")
         if not server.data.files:
             return pb.AgentResult(error="its binary log is gone")
-        server.offer = tail = self._tail(action.serve_log.gtid_set)
+        server.offer = tail = server.data.beyond(action.serve_log.gtid_set, mariadb=server.release.mariadb)
         position = ",".join(last.mariadb_gtid for last in position_after(tail).values())
         gtid_set = position if server.release.mariadb else str(Gtids(tail))
         return pb.AgentResult(gtid_set=gtid_set, port=_RESCUE_PORT, rebooted=self._watched[1] != server.boot_id)
-
-    def _tail(self, gtid_set: str) -> Sequence[Transaction]:
-        """Return the logged transactions that a replica with this set lacks."""
-        data = self.server.data
-        logged = data.history[data.files[0].start :]
-        if self.server.release.mariadb:
-            reached = numbers_in(gtid_set)
-            return [transaction for transaction in logged if transaction.number > reached.get(transaction.domain, 0)]
-        lacking = set((MysqlGtidSet.parse(str(Gtids(logged))) - MysqlGtidSet.parse(gtid_set)).each())
-        return [transaction for transaction in logged if f"{transaction.server_uuid}:{transaction.number}" in lacking]

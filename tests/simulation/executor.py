@@ -98,3 +98,9 @@ class _ModelAdapter:
 
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
         return Export(key, primary)
+
+    def first_committed(self, key: InstanceKey, tail: bytes) -> str:
+        """The model's agent saves the numbers of the rows."""
+        server = self._world.server_at(key)
+        rows = {str(row) for row in server.data.rows} if server is not None else set()
+        return next((f"the insert of {row}" for row in tail.decode().split(",") if row in rows), "")

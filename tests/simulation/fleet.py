@@ -159,7 +159,9 @@ class Fleet:
         )
         server.start()
         if self._chance.random() < scenario.agents.value:
-            self.agents[server] = Agent(self.installation, server)
+            self.agents[server] = Agent(
+                self.installation, server, self.checker.before_cut, has_drop_in=scenario.has_drop_in
+            )
             self.agents[server].start()
         return server
 

@@ -15,6 +15,7 @@ from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from tests.faults.plan import Action
+from tests.simulation.agent import Agent
 from tests.simulation.circumstances import Moment
 from tests.simulation.clients import SHORT_S
 from tests.simulation.cluster import Cluster
@@ -25,6 +26,7 @@ from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.node import SITES, Node
 from tests.simulation.promises import health_of
+from tests.simulation.rewind import STEPS
 from tests.simulation.scenario import Event
 from tests.simulation.session import RECOVERY
 
@@ -230,7 +232,46 @@ class Nemesis:
     async def kill(self, server: Server) -> None:
         server.kill()
         await self.held()
-        server.start()
+        await self._start(server)
+
+    async def _start(self, server: Server) -> None:
+        """Start a server through its unit. In half of the cases, another crash strikes at some step of its rewind."""
+        agent = self._fleet.agents.get(server)
+        if agent is None or not agent.has_drop_in:
+            server.start()
+            return
+        crash_at = self._chance.choice(STEPS) if self._chance.random() < 0.5 else ""
+        victims: list[Node | str] = ["drop-in", "host", *(node for node in self._fleet.nodes if node.leads)]
+        victim = self._chance.choice(victims)
+        returns: list[asyncio.Task[None]] = []
+
+        def crash(step: str) -> None:
+            if step == crash_at and not returns:
+                returns.append(self._world.spawn(self._crash_in_rewind(agent, victim, step)))
+
+        await agent.start_server(crash)
+        for task in returns:
+            await task
+
+    async def _crash_in_rewind(self, agent: Agent, victim: Node | str, step: str) -> None:
+        """Kill the leader, or only the drop-in, so that the server starts; or cut the power, and start again."""
+        self._world.note(f"{victim} crashes in the rewind of {agent.server}, at: {step}")
+        if isinstance(victim, Node):
+            victim.kill()
+        elif agent.drop_in is not None:
+            agent.has_power = victim != "host"
+            agent.drop_in.kill()
+        if victim == "host":
+            agent.kill()
+        self._changed()
+        await asyncio.sleep(self._chance.uniform(0.1, 2))
+        if isinstance(victim, Node):
+            victim.start()
+        elif victim == "host":
+            agent.has_power = True
+            agent.start()
+            await agent.start_server()
+        self._changed()
 
     async def shut_down(self, server: Server) -> None:
         await server.shut_down()
@@ -247,7 +288,7 @@ class Nemesis:
         self._changed()
         await asyncio.sleep(self._chance.choice((0.005, 0.02, 0.1, 0.5, 2)) * self._chance.uniform(0.5, 1.5))
         self._world.note(f"start {server}")
-        server.start()
+        await self._start(server)
 
     async def kill_ahead(self, primary: Server) -> None:
         """Kill a primary whose last transactions no replica has."""
@@ -307,7 +348,7 @@ class Nemesis:
         server.hung = True
         await self.held()
         server.hung = False
-        server.start()  # Its agent may have killed it.
+        await self._start(server)  # Its agent may have killed it.
 
     async def vanish(self, server: Server) -> None:
         with self._world.cut(server.host):

@@ -213,6 +213,7 @@ class Scenario:
         has_failover_hook: The nodes call a hook after each failover.
         has_known_routers: The nodes know the routers, and wait for them in a promotion.
         brake: The setting `brake.recoveries`; 0 = its default.
+        has_drop_in: Servers with an agent ask for a rewind before they start, and are restarted if it kills them.
     """
 
     seed: int
@@ -237,6 +238,7 @@ class Scenario:
     outlasts_repairs: bool = False
     has_known_routers: bool = False
     brake: int = 0
+    has_drop_in: bool = False
 
     @property
     def has_other_cluster(self) -> bool:
@@ -280,6 +282,7 @@ class Scenario:
             "which override tx_read_only": self.overriding_s,
             "stale clients": self.has_stale_clients,
             "bursts": self.has_bursts,
+            "drop-in": self.has_drop_in,
             "known routers": self.has_known_routers,
             "no block period": self.flaps,
             f"brake at {self.brake}": self.brake,
@@ -295,6 +298,8 @@ def draw(seed: int, family: Family | None = None) -> Scenario:
     if family in _TABLES:
         return _in_turn(_draw_freely(seed), _TABLES[family], turn, chance)
     scenario = _FAMILIES[family](_draw_freely(seed), chance)
+    if family in _WITH_REWINDS and (of_rewind := random.Random(f"rewind {seed}")).random() < 0.4:
+        scenario = _with_rewind(_draw_freely(seed), of_rewind)
     scenario = _after_failover(scenario, random.Random(f"history {seed}"))
     has_three = scenario.needs_three_nodes or random.Random(f"nodes {seed}").random() < _THREE_NODES
     return replace(scenario, node_count=3 if has_three else 1)
@@ -538,6 +543,37 @@ def _return_of_primary(scenario: Scenario, chance: random.Random) -> Scenario:
     )
 
 
+def _with_rewind(scenario: Scenario, chance: random.Random) -> Scenario:
+    """A strict primary with waiting commits crashes without its agent or is cut off, and returns; a fault follows."""
+    down_s = chance.uniform(0.2, 5)
+    crash = (
+        _event(chance, Action.KILL_AGENT, 2, down_s + chance.uniform(0, 2)),
+        _event(chance, chance.choice((Action.KILL, Action.KILL_AHEAD, Action.SHUT_DOWN)), 0.1, down_s),
+    )
+    cut = (_event(chance, chance.choice((Action.VANISH, Action.CUT_OFF)), 2, down_s + 9),)
+    events = chance.choice((crash, crash, cut))
+    end_s = events[-1].hold_s or 0
+    after = [replace(scenario.events[-1], pause_s=chance.uniform(0.5, 1.5) * end_s)] if chance.random() < 0.5 else []
+    layout = replace(
+        scenario.layout,
+        topology=chance.choice(("p@dc1 -> r1@dc2 r2@dc3", "p@dc1 -> r1@dc1 r2@dc2 r3@dc3")),
+        semi_sync=SemiSync.OFF,
+        co_primary="",
+        fleet_policy="--durability strict",
+    )
+    return replace(
+        scenario,
+        layout=layout,
+        events=(*events, *after),
+        policy=Policy.DEFAULT,
+        agents=Agents.ALL,
+        has_drop_in=True,
+        has_bursts=True,
+        has_stale_clients=True,
+        last_pause_s=end_s + 6,
+    )
+
+
 def _power_cut_after_promotion(scenario: Scenario, chance: random.Random) -> Scenario:
     """The power fails before the servers have synced their new roles; the nodes may need longer to return."""
     action = chance.choice((Action.SWITCHOVER, Action.KILL, Action.KILL_AHEAD))
@@ -644,6 +680,7 @@ _FAMILIES: Final[Mapping[Family, Callable[[Scenario, random.Random], Scenario]]]
     Family.IMPORT: _with_import,
     Family.STANDBY: _with_standby,
 }
+_WITH_REWINDS: Final = (Family.RETURN_OF_PRIMARY, Family.POWER_CUT)
 _TABLES: Final = {
     Family.GATES: circumstances.GATES,
     Family.LEASE: circumstances.LEASES,

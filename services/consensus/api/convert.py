@@ -186,6 +186,8 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         text_from_request(note.stop_cause, "notes.stop_cause", required=False)
         _data_from_request(note.acknowledged + note.errant, "notes.errant")
         text_from_request(note.subcluster, "notes.subcluster", required=False)
+        text_from_request(note.rewound, "notes.rewound", required=False)
+        text_from_request(note.rewind_id, "notes.rewind_id", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
         for name, gtids in (("position", note.position), ("skipped", note.skipped)):

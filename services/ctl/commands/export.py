@@ -39,7 +39,7 @@ async def export(
     session: CommandSession[Export],
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
     directory: Annotated[Path, typer.Option(metavar="DIR", help="Where to create the export's directory.")] = Path(),
-    saved: Annotated[str, typer.Option(metavar="NAME", help="Fetch the export that a rebuild saved on a node.")] = "",
+    saved: Annotated[str, typer.Option(metavar="NAME", help="Fetch what a rebuild or a rewind has saved.")] = "",
 ) -> None:
     """Save the transactions that a server has and its primary lacks, as SQL and JSON.
 

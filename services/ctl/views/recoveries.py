@@ -296,6 +296,7 @@ _SUMMARIES: Final = {
     pb.RECOVERY_KIND_FORCED_FAILOVER: _FAILOVER,
     pb.RECOVERY_KIND_FORCED_TAKEOVER: _FAILOVER,
     pb.RECOVERY_KIND_SWITCHOVER: "switchover {failed} -> {successor}",
+    pb.RECOVERY_KIND_REWIND: "rewind {failed}, unacknowledged transactions cut",
     pb.RECOVERY_KIND_REJOIN: "rejoin {failed} below {successor}",
     pb.RECOVERY_KIND_REBUILD: "rebuild {failed} below {successor}",
     pb.RECOVERY_KIND_FORMER_PRIMARY: "fence {failed}, made read-only",

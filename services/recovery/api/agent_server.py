@@ -7,10 +7,11 @@ import itertools
 import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from cryptography import x509
 from primacy.consensus.v1.registry_pb2 import IssuedCertificate
@@ -19,9 +20,10 @@ from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.rewinds import Rewinds
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
-from services.recovery.core.servers.agents import AgentFailed, LogOffer, PortRule, host_of, port_rule_of
+from services.recovery.core.servers.agents import AgentFailed, LogOffer, PortRule, TailSearch, host_of, port_rule_of
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
@@ -35,6 +37,8 @@ from services.shared.topology.requests import fields_from_request
 
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
+
 _SILENT_NS: Final = 2_500_000_000
 """An agent reports every second. One that has missed two reports is not asked, and no longer waited for."""
 _FORGOTTEN_NS: Final = 24 * 3600 * 10**9
@@ -43,6 +47,12 @@ _VALID: Final = timedelta(seconds=1.5)
 _FENCE_S: Final = 3.0
 _SEARCH_S: Final = 10.0
 """Longest wait for the search in a binary log, whatever policy allows: the hold of the step must outlast it."""
+_ORDER_VALID: Final = timedelta(seconds=3)
+"""The same for the cut of a rewind, before which the agent must sync a file."""
+_LONGEST_START_S: Final = 6.0
+"""An agent lets its server start within 5 s."""
+_LONGEST_TAIL: Final = 17 << 20
+"""More than an agent cuts."""
 _POLL_S: Final = 0.1
 _LEAST_INTERVAL_S: Final = 0.01
 """Between two messages of one agent, which must not keep a leader busy."""
@@ -95,6 +105,21 @@ class _Host:
 
 
 @dataclass(frozen=True, slots=True)
+class _Start:
+    """A server that waits for a rewind.
+
+    Attributes:
+        ahead_ns: The least by which the clock of its host is ahead of this node's.
+        result: Gets the last request of its agent; one with an error if the stream has ended before.
+    """
+
+    gtid_set: str
+    ahead_ns: int
+    order: asyncio.Future[pb.RewindResponse] = field(default_factory=asyncio.Future)
+    result: asyncio.Future[pb.RewindRequest] = field(default_factory=asyncio.Future)
+
+
+@dataclass(frozen=True, slots=True)
 class AgentRenewals:
     """Renews the certificates of agents; `record` raises `JournalRefused` or `JournalUnavailable`."""
 
@@ -124,6 +149,31 @@ def _hosts_of(context: Any) -> tuple[str, ...]:
     return tuple(sorted(certified_names(context) or [address_of(context.peer()).rpartition(":")[0].strip("[]")]))
 
 
+def _token_for(guard: LeaseGuard, valid: timedelta) -> int:
+    """Return the fencing token for a request that is valid this long; raise `AgentFailed` or `LeaseLost`."""
+    try:
+        guard.wait_on()
+        guard.check(nanoseconds(valid))
+    except (GivenUp, HoldOver) as over:
+        raise AgentFailed(f"it was not asked: {over}") from None
+    return guard.token
+
+
+def _search_to_proto(search: TailSearch) -> pb.RewindResponse.Search:
+    return pb.RewindResponse.Search(
+        gtid_set=search.gtid_set,
+        log_file=search.start.file,
+        log_position=search.start.position,
+        server_id=search.server_id,
+        server_uuid=search.server_uuid,
+    )
+
+
+def _declined(server: InstanceKey | None, reason: str) -> pb.RewindResponse:
+    log.info("recovery.not_rewound", extra={"instance": str(server or ""), "reason": reason})
+    return pb.RewindResponse(outcome=reason)
+
+
 class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     """The `Agents` of this node."""
 
@@ -133,9 +183,12 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         nodes: Callable[[], Sequence[str]],
         renewals: AgentRenewals | None,
         hand_over: Callable[[InstanceKey, str, str], Awaitable[str]],
+        rewinds: Callable[[], Rewinds],
     ) -> None:
         """Create it; `nodes` returns the recovery services of the group, and `hand_over` is that of planned work."""
         self._hand_over = hand_over
+        self._rewinds = rewinds
+        self._starts: dict[InstanceKey, _Start] = {}
         self._node = node
         self._nodes = nodes
         self._renewals = renewals
@@ -176,6 +229,53 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             return pb.HandOverResponse(leads=True, outcome=f"this agent has reported no server at port {request.port}")
         return pb.HandOverResponse(leads=True, outcome=await self._hand_over(key, request_id, f"agent of {key.host}"))
 
+    async def Rewind(self, requests: AsyncIterator[pb.RewindRequest], context: Any) -> AsyncIterator[Any]:
+        node, deadline_s = self._node(), asyncio.get_running_loop().time() + _LONGEST_START_S
+
+        async def in_time(work: Awaitable[T]) -> T:
+            async with asyncio.timeout_at(deadline_s):
+                return await work
+
+        with suppress(TimeoutError, StopAsyncIteration):  # The server starts by now.
+            port = (await in_time(anext(requests))).port
+            if not (node.may_act and node.state.ready):
+                return
+            server = self._server_at(_hosts_of(context), port)
+            search = (
+                await in_time(self._rewinds().search_for(server))
+                if server
+                else f"the leader knows no server of this host at port {port}"
+            )
+            if server is None or isinstance(search, str):
+                yield _declined(server, str(search))
+                return
+            yield pb.RewindResponse(search=_search_to_proto(search))
+            found = await in_time(anext(requests))
+            if found.error or not found.gtid_set:
+                yield _declined(server, found.error or "the primary has all its transactions")
+                return
+            start = self._starts[server] = _Start(found.gtid_set, found.clock_ns - boottime_ns())
+            result = pb.RewindRequest(error="its server has not waited")
+            try:
+                response = await in_time(self._order_or_refusal(server, start))
+                yield response
+                if response.HasField("order"):
+                    result = await in_time(anext(requests))
+                    yield pb.RewindResponse(outcome="its result is recorded")
+            finally:
+                start.result.set_result(result)
+                if self._starts.get(server) is start:
+                    del self._starts[server]
+
+    async def _order_or_refusal(self, server: InstanceKey, start: _Start) -> pb.RewindResponse:
+        refusal = asyncio.create_task(self._rewinds().refusal(server, start.gtid_set))
+        ends: list[asyncio.Future[Any]] = [start.order, refusal]
+        try:
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            refusal.cancel()
+        return start.order.result() if start.order.done() else _declined(server, refusal.result())
+
     def end_streams(self) -> None:
         for stream in self._streams:
             stream.is_open = False
@@ -208,13 +308,16 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             stream.is_open = False
             stream.wake()
 
+    def _server_at(self, hosts: tuple[str, ...], port: int) -> InstanceKey | None:
+        snapshot = self._node().state.snapshot
+        servers = filter(None, (snapshot.at(InstanceKey.of(host, port)) for host in hosts))
+        key = next((server.key for server in servers), self._keys_of.get(hosts, {}).get(port))
+        return key if key in snapshot.instances else None
+
     def _note(self, stream: _Stream, port: int, report: AgentReport) -> None:
-        snapshot, keys = self._node().state.snapshot, self._keys_of[stream.hosts]
-        servers = filter(None, (snapshot.at(InstanceKey.of(host, port)) for host in stream.hosts))
-        key = next((server.key for server in servers), keys.get(port))
-        if key is None or key not in snapshot.instances:
+        if (key := self._server_at(stream.hosts, port)) is None:
             return
-        keys[port], last = key, self._hosts.get(key)
+        self._keys_of[stream.hosts][port], last = key, self._hosts.get(key)
         is_same = last is not None and last.report.process == report.process
         if last is not None and last.report.running and not report.running:
             log.warning("recovery.process_ended", extra={"instance": str(key), "server_process": report.process})
@@ -316,22 +419,46 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         result = await self._request(server, pb.AgentAction(serve_log=serve), guard, within_s)
         return LogOffer(result.gtid_set, result.doubt, result.rebooted, result.port, result.password)
 
+    def asks_for_rewinds(self, server: InstanceKey) -> bool:
+        host = self._hosts.get(server)
+        return host is not None and host.report.asks_for_rewinds
+
+    def tails(self) -> dict[InstanceKey, str]:
+        return {server: start.gtid_set for server, start in self._starts.items() if not start.order.done()}
+
+    async def rewind(self, server: InstanceKey, recovery_id: str, gtid_set: str, guard: LeaseGuard) -> str:
+        if self.tails().get(server) != gtid_set:
+            raise AgentFailed("its server no longer waits")
+        start, token = self._starts[server], _token_for(guard, _ORDER_VALID)
+        expire_ns = boottime_ns() + start.ahead_ns + nanoseconds(_ORDER_VALID)
+        order = pb.RewindResponse.Order(recovery_id=recovery_id, fencing_token=token, expire_ns=expire_ns)
+        start.order.set_result(pb.RewindResponse(order=order))
+        await asyncio.wait([start.result], timeout=_LONGEST_START_S)
+        result = start.result.result() if start.result.done() else pb.RewindRequest(error="it does not respond")
+        if result.error:
+            raise AgentFailed(result.error)
+        return result.saved_file
+
+    async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
+        tail = bytearray()
+        while len(tail) <= _LONGEST_TAIL:
+            action = pb.AgentAction(read_tail=pb.AgentAction.ReadTail(recovery_id=recovery_id, offset=len(tail)))
+            if not (part := (await self._request(server, action, None, _FENCE_S)).data):
+                return bytes(tail)
+            tail += part
+        raise AgentFailed("the file is too long")
+
     async def _request(
-        self, server: InstanceKey, action: pb.AgentAction, guard: LeaseGuard, within_s: float
+        self, server: InstanceKey, action: pb.AgentAction, guard: LeaseGuard | None, within_s: float
     ) -> pb.AgentResult:
+        """Return the result of an action; one without a guard must change nothing."""
         if not self.watches(server):
             raise AgentFailed("it does not respond")
-        try:
-            guard.wait_on()
-            guard.check(nanoseconds(_VALID))
-        except (GivenUp, HoldOver) as over:
-            raise AgentFailed(f"it was not asked: {over}") from None
+        token = 0 if guard is None else _token_for(guard, _VALID)
         host, deadline_s = self._hosts[server], monotonic_s() + within_s
         stream, action.port, action.action_id = host.stream, host.port, next(self._action_ids)
         result = stream.results[action.action_id] = asyncio.Future[pb.AgentResult]()
-        stream.outbox.put_nowait(
-            pb.ConnectResponse(fencing_token=guard.token, expire_ns=stream.expire_ns, action=action)
-        )
+        stream.outbox.put_nowait(pb.ConnectResponse(fencing_token=token, expire_ns=stream.expire_ns, action=action))
         try:
             while not result.done() and stream.responds and monotonic_s() < deadline_s:
                 await asyncio.wait([result], timeout=_POLL_S)

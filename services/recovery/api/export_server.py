@@ -15,8 +15,10 @@ from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
 
 from services.recovery.controller.state import NodeState
+from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed
 from services.recovery.export.errors import ExportFailed, as_export_failure
 from services.recovery.export.files import export_to_directory, saved_export
+from services.recovery.ports import Agents
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.topology.key import InstanceKey
@@ -29,8 +31,9 @@ _CHUNK: Final = 256 << 10
 class ExportServicer(pb_grpc.ExportServiceServicer):
     """Makes one export at a time, because decoding competes with recoveries for the interpreter."""
 
-    def __init__(self, node_state: NodeState, connection: ConnectionSettings, directory: Path) -> None:
+    def __init__(self, node_state: NodeState, agents: Agents, connection: ConnectionSettings, directory: Path) -> None:
         self._node_state = node_state
+        self._agents = agents
         self._connection = connection
         self._directory = directory
         self._pool = ThreadPoolExecutor(1, thread_name_prefix="export")
@@ -39,7 +42,12 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         self, request: pb.ExportErrantRequest, context: Any
     ) -> AsyncIterator[pb.ExportErrantResponse]:
         server = self._node_state.snapshot.known_as(key_from_request(request.instance, "instance"))
-        primary = None if request.saved else self._primary_for(server)
+        tail = await self._tail(server, request.saved) if request.saved.startswith(SAVED_TAIL) else None
+        primary = None if request.saved and tail is None else self._primary_for(server)
+        if primary == server and tail is None:
+            raise ExportFailed(
+                str(server), "it is the primary; `primacy server errant list` lists the servers to export"
+            )
         progress, ended, files = "waiting for the servers, or for another export", threading.Event(), ExitStack()
 
         def report(sentence: str) -> None:
@@ -52,7 +60,7 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
             with as_export_failure(server):
                 if primary is None:
                     return _opened(saved_export(server, self._directory, request.saved), files)
-                path = export_to_directory(server, primary, self._connection, self._directory, report).path
+                path = export_to_directory(server, primary, self._connection, self._directory, report, tail).path
                 if path is None:
                     return {}
                 try:
@@ -77,6 +85,12 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
                 data = await asyncio.to_thread(file.read, _CHUNK)
                 yield pb.ExportErrantResponse(name=path.parent.name, file=path.name, data=data)
 
+    async def _tail(self, server: InstanceKey, name: str) -> bytes:
+        try:
+            return await self._agents.read_tail(server, name.removeprefix(SAVED_TAIL))
+        except AgentFailed as failure:
+            raise ExportFailed(str(server), f"its agent: {failure}") from None
+
     def _primary_for(self, server: InstanceKey) -> InstanceKey:
         snapshot = self._node_state.snapshot
         if (instance := snapshot.instances.get(server)) is None:
@@ -86,10 +100,6 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         primary = published.endpoint if published else cluster.primary if cluster else None
         if primary is None:
             raise ExportFailed(str(server), "its cluster has no primary to compare it with; see `primacy status`")
-        if primary == server:
-            raise ExportFailed(
-                str(server), "it is the primary; `primacy server errant list` lists the servers to export"
-            )
         return primary
 
 

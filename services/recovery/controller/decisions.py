@@ -106,6 +106,7 @@ class Decisions:
             situation=partial(self._node.situation, automatic=True),
             plan=self._plan,
             has_rebuild_hook=bool(self._node.side_effects.hooks.at(HookPoint.REBUILD)),
+            tails=self._node.agents.tails(),
         )
 
     def advice_for(self, cluster_id: str, problems: Sequence[Problem], waits: Sequence[Wait]) -> list[Advice]:

@@ -18,14 +18,17 @@ from types import TracebackType
 from typing import Final, Self
 
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import Step
+from services.recovery.core.safety.rewind import why_no_rewind
 from services.recovery.core.steps.fence import lock_out_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
 
 log = logging.getLogger(__name__)
 
@@ -138,7 +141,17 @@ class DeposedWatcher:
         step = lock_out_step(instance)
         is_forbidden = self._node.policies.forbids(step, instance, cluster_id, automatic=True)
         is_in_downtime = state.registry.downtime_of(cluster_id, instance.key, now) is not None
-        return (step, guard) if is_deposed and not (is_forbidden or is_in_downtime) else None
+        is_due = is_deposed and not (is_forbidden or is_in_downtime or self._awaits_kill(record, instance))
+        return (step, guard) if is_due else None
+
+    def _awaits_kill(self, record: ClusterRecord, instance: Instance) -> bool:
+        """Return whether a lock-out would complete waiting commits, which the fence can leave to a rewind instead."""
+        if instance.flavor is not Flavor.MARIADB or not self._node.agents.asks_for_rewinds(instance.key):
+            return False
+        member = Cluster(record.cluster_id, record, self._state.snapshot).member_at(instance.key)
+        return member is not None and not why_no_rewind(
+            member, self._node.policies.policy(record.cluster_id), utc_now()
+        )
 
     async def _await_answer(self, primary: ClusterRecord, instance: Instance, token: int) -> None:
         """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""

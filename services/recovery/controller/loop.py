@@ -191,7 +191,11 @@ class RecoveryApp:
 
     def _note_answer(self, server: Instance) -> None:
         self.decisions.note_answer(server)
-        self._urgent[server.cluster_id] = None
+        self.decide_soon(server.cluster_id)
+
+    def decide_soon(self, cluster_id: str) -> None:
+        """Decide about a cluster before the next survey."""
+        self._urgent[cluster_id] = None
         self._consider_soon()
 
     def _report_drift(self, cluster_id: str) -> bool:

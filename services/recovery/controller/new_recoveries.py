@@ -116,6 +116,8 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
         recovery = replace(recovery, orchestrator_code="", detect_time=recovery.start_time)
     if not action.is_reported and record is not None:  # The cluster may have been named since it was published.
         recovery = replace(recovery, cluster_alias=node.state.alias_of(record))
+    if action.row is Row.REWIND:
+        recovery = replace(recovery, rewound=node.agents.tails()[action.server])
     if action.row is Row.ADOPT:
         recovery = replace(recovery, options=RecoveryOptions(successor=action.target))
     elif action.target is not None:

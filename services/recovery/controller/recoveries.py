@@ -273,7 +273,8 @@ class Recoveries:
             DomainError, JournalRefused: The log refused the registration or a later write.
         """
         _join(recovery)
-        if not recovery.kind.reconciles and recovery.kind not in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN):
+        is_short = recovery.kind in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REWIND, RecoveryKind.REJOIN)
+        if not recovery.kind.reconciles and not is_short:
             self._housekeeping.discard(recovery.cluster_id)
         guard = self._node.lease.guard()
         if guard is None:
@@ -403,6 +404,7 @@ class Recoveries:
             node.policies.cluster(recovery.cluster_id, node.state.snapshot),
             self.side_effects(recovery.cluster_id, recovery.failed, recovery.options),
             has_agent=node.agents.watches(recovery.failed),
+            asks_for_rewinds=node.agents.asks_for_rewinds(recovery.failed),
         )
         return RecoveryRunner(self._node, machine, guard)
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.controller.with_agents import complete_fence, rescue
+from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
 from services.recovery.core.cluster.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
@@ -34,7 +34,6 @@ from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.rescue import RescueCommand
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
@@ -415,8 +414,8 @@ class RecoveryRunner:
             if self._cancelled:
                 return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")
             return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
-        if isinstance(command, RescueCommand):
-            return await rescue(command, guard, self._node.agents, self._node.executor)
+        if (with_agent := WITH_AGENT.get(type(command))) is not None:
+            return await with_agent(command, guard, self._node.agents, self._node.executor)
         if isinstance(command, FreezeCommand):
             return await self._freeze(command, guard)
         if step.kind is StepKind.BLOCK and step.operations_of(WaitForClients):

@@ -1,23 +1,32 @@
-"""The two steps in which the agent of a failed primary takes part: its fence, and the rescue of its binary log."""
+"""The steps in which the agent of a failed primary takes part: its fence, the rescue of its log, and its rewind."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any, Final
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import AgentFailed, search_start
+from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, search_start
 from services.recovery.core.servers.positions import executed, own_transactions, union
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
+from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RewindCommand, RowsResult
 from services.recovery.ports import Agents, Executor
 from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
+
+_RECONNECT_S: Final = 4.0
+"""How long a step waits for the agent of a host that has just returned; the agent tries again after 3.5 s."""
+_POLL_S: Final = 0.05
 
 
 async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: LeaseGuard, agents: Agents) -> StepResult:
@@ -77,3 +86,53 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
             result, state=state, outcome=outcome, error="; ".join(filter(None, (offer.doubt, result.error)))
         )
     return RescueResult.of(result, offer, logged)
+
+
+async def kill(command: KillCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
+    """Let the agent kill a server whose commits wait. It acknowledges nothing meanwhile, so its fence can wait too."""
+    assert command.instance is not None
+    server, waiting = command.instance.key, await executor.execute(command, guard)
+    if not waiting.done:
+        return waiting
+    await _await_agent(server, agents)
+    try:
+        outcome, _ = await agents.fence(server, guard, kill=True)
+    except AgentFailed as failure:
+        return StepResult(waiting.number, StepState.FAILED, error=f"its agent did not kill it: {failure}")
+    return replace(waiting, outcome=f"{waiting.outcome}, so its agent has ended it: {outcome}", gone=True)
+
+
+async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: Executor) -> StepResult:
+    recovery = command.recovery
+    try:
+        file = await agents.rewind(recovery.failed, recovery.recovery_id, recovery.rewound, guard)
+    except AgentFailed as failure:
+        return StepResult(command.step.number, StepState.FAILED, error=f"its agent has confirmed no rewind: {failure}")
+    export = f"`primacy server errant export {recovery.failed} --saved {SAVED_TAIL}{recovery.recovery_id}`"
+    return command.done(f"cut {recovery.rewound} from its binary log; {export} fetches them from {file}")
+
+
+async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
+    """Fetch the transactions of a rewind from the agent, and compare their rows with those of the server."""
+    assert command.instance is not None
+    await _await_agent(command.instance.key, agents)
+    try:
+        tail = await agents.read_tail(command.instance.key, command.rewind_id)
+    except AgentFailed as failure:
+        return RowsResult(command.step.number, StepState.FAILED, error=f"its agent has not sent them: {failure}")
+    return await executor.execute(replace(command, tail=tail), guard)
+
+
+async def _await_agent(server: InstanceKey, agents: Agents) -> None:
+    deadline_s = monotonic_s() + _RECONNECT_S
+    while not agents.watches(server) and monotonic_s() < deadline_s:  # noqa: ASYNC110  Silence has no event.
+        await asyncio.sleep(_POLL_S)
+
+
+WITH_AGENT: Final[Mapping[type[Command], Callable[[Any, LeaseGuard, Agents, Executor], Awaitable[StepResult]]]] = {
+    RescueCommand: rescue,
+    KillCommand: kill,
+    RewindCommand: rewind,
+    CheckRowsCommand: check_rows,
+}
+"""The steps that the executor cannot run alone."""

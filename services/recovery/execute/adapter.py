@@ -69,3 +69,6 @@ class Adapter(Protocol):
 
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
         """Write the errant transactions of a server to files, or raise `ExportFailed`; `show` gets the progress."""
+
+    def first_committed(self, key: InstanceKey, tail: bytes) -> str:
+        """Return the first transaction of a saved tail whose rows a server has, or nothing; raise `ExportFailed`."""

@@ -57,6 +57,7 @@ from services.recovery.core.steps.reconnect import ReconnectCommand
 from services.recovery.core.steps.repoint import RepointCommand
 from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
 from services.recovery.core.steps.restore import RestoreCommand
+from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand
 from services.recovery.core.steps.upstream import UpstreamCommand
 from services.recovery.core.steps.verify import VerifyCommand
 from services.recovery.execute.adapter import Adapter, Threads
@@ -80,6 +81,7 @@ from services.recovery.execute.reconnect import reconnect
 from services.recovery.execute.repoint import repoint
 from services.recovery.execute.rescue import end_rescue, rescue
 from services.recovery.execute.restore import restore
+from services.recovery.execute.rewind import check_rows, find_waiting_commits
 from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
@@ -118,6 +120,8 @@ _EXECUTORS: Final[Mapping[type[Command], Callable[[Any], StepResult]]] = {
     FreezeCommand: freeze,
     RescueCommand: rescue,
     EndRescueCommand: end_rescue,
+    KillCommand: find_waiting_commits,
+    CheckRowsCommand: check_rows,
     SemiSyncCommand: semi_sync,
     ConfigureCommand: configure,
     UpstreamCommand: change_upstreams,
@@ -295,7 +299,7 @@ class StepExecutor:
 
     def _pool_for(self, command: Command) -> Threads:
         assert command.instance is not None
-        if isinstance(command, FenceCommand):
+        if isinstance(command, FenceCommand | KillCommand):
             return self._fences
         return self._clones if isinstance(command, DataCommand) else self._pool_of(command.instance.key)
 

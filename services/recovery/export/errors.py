@@ -34,7 +34,7 @@ class ExportUnknown(DomainError):
     name: str
 
     def __str__(self) -> str:
-        return f"no saved export {self.name!r} of {self.instance}; the record of the rebuild has its name"
+        return f"no saved export {self.name!r} of {self.instance}; the record of the rebuild or rewind has its name"
 
 
 class Incomplete(Exception):

@@ -5,6 +5,7 @@ The stream reader of mysql-replication skips compressed events and tagged GTIDs 
 
 from __future__ import annotations
 
+import io
 import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -13,7 +14,7 @@ from typing import IO, Final
 from pymysql.protocol import MysqlPacket
 
 from services.recovery.export.errors import Incomplete
-from services.shared.mysql.binlog import GTIDS, HEADER, Gtid, Kind
+from services.shared.mysql.binlog import GTIDS, HEADER, MAGIC, Gtid, Kind, open_payload
 from services.shared.mysql.client import LONGEST_EVENT
 
 WITHOUT_CHANGES: Final = GTIDS | {
@@ -92,15 +93,11 @@ def uncompressed(event: Event) -> Iterator[Event]:
 
 
 def _payload(event: Event) -> Iterator[Event]:
-    import zstandard
-
-    reader = event.reader()
-    while reader.read_length_encoded_integer():  # Fields with type, length and value, up to type 0.
-        reader.read_length_coded_string()
     try:
-        yield from parse(split(zstandard.ZstdDecompressor().stream_reader(reader.read_all())))
-    except zstandard.ZstdError as error:
-        raise Incomplete(f"a compressed transaction is damaged: {error}") from None
+        with open_payload(event.body) as file:
+            yield from parse(split(file))
+    except ValueError as error:
+        raise Incomplete(str(error)) from None
 
 
 def _inflated(event: Event) -> Event:
@@ -121,3 +118,11 @@ def _inflated(event: Event) -> Event:
 def gtid_of(event: Event) -> str:
     """Return the GTID in the first event of a transaction."""
     return str(Gtid.of(event.kind, event.server_id, event.body))
+
+
+def saved_events(tail: bytes) -> Iterator[tuple[str, Event]]:
+    """Yield the events in a file that a rewind has saved, each with its GTID; the format description has none."""
+    gtid = ""
+    for event in parse(split(io.BytesIO(tail[len(MAGIC) :]))):
+        gtid = gtid_of(event) if event.kind in GTIDS else gtid
+        yield gtid, event

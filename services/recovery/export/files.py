@@ -13,8 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from services.recovery.export.errors import ExportUnknown, Incomplete, as_export_failure
+from services.recovery.export.events import saved_events
 from services.recovery.export.transactions import connected, only_on, read_log
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.private_files import complete_directory, create_private
 from services.shared.topology.key import InstanceKey
@@ -59,18 +61,20 @@ def export_to_directory(
     connection: ConnectionSettings,
     directory: Path,
     progress: Callable[[str], None] = lambda _: None,
+    tail: bytes | None = None,
 ) -> Export:
     """Write the transactions that a server has and the primary lacks into a new subdirectory, and sync it. Blocks.
 
     Args:
         progress: Gets a sentence up to ten times a second; it may raise an exception to cancel the export.
+        tail: A file that a rewind has saved, whose transactions are exported instead.
 
     Raises:
         ExportFailed: The export would not be complete.
     """
     with as_export_failure(server), connected(server, connection) as source, connected(primary, connection) as target:
-        errant = only_on(source, target)
-        if not errant.required():
+        errant = only_on(source, target) if tail is None else None
+        if errant is not None and not errant.required():
             return Export(server, primary)
         from services.recovery.export import writer  # Most processes never need the decoder.
 
@@ -78,16 +82,18 @@ def export_to_directory(
         with complete_directory(path) as partial:
             report = _supervised(progress, partial)
             with connected(server, connection) as dump:
-                index = writer.copy_events(read_log(dump, errant), partial, report)
+                log = saved_events(tail or b"") if errant is None else read_log(dump, errant)
+                index = writer.copy_events(log, partial, report)
             try:
-                counts = writer.write_changes(source, target, index, partial, report)
+                counts = writer.write_changes(source, target, index, partial, report, rewound=errant is None)
             except sqlite3.Error as error:
                 raise Incomplete(f"{directory}: {error}") from error
-            if only_on(source, target) != errant:
+            if errant is not None and only_on(source, target) != errant:
                 raise Incomplete(
                     f"they changed during the export; stop its writes: `primacy server read-only {server} on`"
                 )
-            export = Export(server, primary, path, str(errant), **counts)
+            gtid_set = _gtids_in(tail or b"") if errant is None else str(errant)
+            export = Export(server, primary, path, gtid_set, **counts)
             summary = {**asdict(export), "server": str(server), "primary": str(primary)}
             del summary["path"]
             with create_private(partial / "summary.json") as file:
@@ -100,6 +106,13 @@ def saved_export(server: InstanceKey, directory: Path, name: str) -> Path:
     if not re.fullmatch(re.escape(_prefix(server)) + r"[0-9T.]{22}Z", name) or not (directory / name).is_dir():
         raise ExportUnknown(str(server), name[:300])
     return directory / name
+
+
+def _gtids_in(tail: bytes) -> str:
+    gtids = dict.fromkeys(gtid for gtid, _ in saved_events(tail) if gtid)
+    if any(":" in gtid for gtid in gtids):
+        return str(MysqlGtidSet.parse(",".join(gtids)))
+    return ",".join(gtids)
 
 
 def _prefix(server: InstanceKey) -> str:

@@ -7,13 +7,15 @@ import io
 import re
 import struct
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import IO, Any, Final, NamedTuple
 
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
 MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 MAGIC: Final = b"\xfebin"
+ENCRYPTED_MAGIC: Final = b"\xfdbin"
 HEADER: Final = struct.Struct("<IBIIIH")
 """Of each event: time, type, server ID, size, offset of the next event, flags."""
 
@@ -122,6 +124,20 @@ def first_listed_gtid(events: Iterable[Mapping[str, Any]]) -> Gtid | None:
             domain, writer, number = gtids[-1]  # The XID of an XA transaction comes first.
             return Gtid(f"{domain}-{writer}-", int(number))
     return None
+
+
+@contextmanager
+def open_payload(body: bytes) -> Iterator[IO[bytes]]:
+    """Yield the events in a compressed transaction of MySQL as a file; raise `ValueError` if it is damaged."""
+    import zstandard  # Few logs need it.
+
+    offset = 0
+    try:
+        while body[offset]:  # Fields with type, length and value, up to type 0. Each value is one short number.
+            offset += 2 + body[offset + 1]
+        yield zstandard.ZstdDecompressor().stream_reader(body[offset + 1 :])
+    except (IndexError, zstandard.ZstdError) as error:
+        raise ValueError(f"a compressed transaction is damaged: {error}") from None
 
 
 def _varint(body: IO[bytes]) -> int:

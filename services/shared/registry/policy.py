@@ -94,6 +94,7 @@ class Policy:
     block_period: timedelta = _field(timedelta(hours=1), "Time after a promotion without another automatic one.")
     replica_wait: timedelta = _field(timedelta(seconds=60), "Wait for unreachable replicas that are ahead.")
     rescue_timeout: timedelta = _field(timedelta(seconds=10), "Time to fetch a dead primary's log from its agent.")
+    rewind: bool = _field(True, "Let agents cut unacknowledged transactions from a crashed primary's log.")
     prevent_cross_data_center: bool = _field(False, "Never promote a replica in another data centre.")
     prevent_cross_region: bool = _field(False, "Never promote a replica in another region.")
     fail_promotion_on_lag: timedelta | None = _field(None, "Never promote a replica with this lag or more.")

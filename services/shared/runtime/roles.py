@@ -106,7 +106,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
 _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
     "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport", _N: "CheckRouters DropRouter"},
-    "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect HandOver"},
+    "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect HandOver Rewind"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {
         _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken GetJoinToken "

@@ -47,6 +47,9 @@ class Node(agent_pb2_grpc.AgentServiceServicer):
     async def HandOver(self, request: pb.HandOverRequest, context: Any) -> pb.HandOverResponse:
         return pb.HandOverResponse()
 
+    async def Rewind(self, requests: AsyncIterator[pb.RewindRequest], context: Any) -> AsyncIterator[Any]:
+        yield pb.RewindResponse(outcome="it is a test")
+
     async def Connect(self, requests: Any, context: Any) -> None:  # type: ignore[override]
         self._context, self.stream_count = context, self.stream_count + 1
         async for request in requests:

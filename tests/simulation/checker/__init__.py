@@ -48,7 +48,7 @@ from tests.simulation.checker.writers import Writers
 from tests.simulation.cluster import Cluster, Write
 from tests.simulation.commands import Command
 from tests.simulation.coverage import Coverage
-from tests.simulation.model.data import Data
+from tests.simulation.model.data import Data, Transaction
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.model.world import World
@@ -285,6 +285,9 @@ class Checker:
         cluster = self.cluster_of(server)
         cluster.strays = [stray for stray in cluster.strays if stray is not server]
         replicas.judge_copy(self.truth, cluster, server, copy)
+
+    def before_cut(self, server: Server, tail: Sequence[Transaction]) -> None:
+        replicas.judge_cut(self.truth, self.cluster_of(server), server, tail)
 
     # The replicated log.
 

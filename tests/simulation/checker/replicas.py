@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from services.recovery.core.model.recovery import Recovery
 from tests.faults.claims import Violation
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster
-from tests.simulation.model.data import Data
+from tests.simulation.model.data import Data, Transaction
 from tests.simulation.model.server import Server
 
 
@@ -20,6 +22,17 @@ def judge_copy(truth: Truth, cluster: Cluster, server: Server, copy: Data) -> No
     if only_here:
         truth.tally.violate(Violation.COPY_DISCARDS_WRITES, f"{server} has the last copy of {len(only_here)} writes")
         cluster.destroyed |= only_here
+
+
+def judge_cut(truth: Truth, cluster: Cluster, server: Server, tail: Sequence[Transaction]) -> None:
+    """Require that a rewind cuts only what no client saw committed and no other member has, from a replaced primary."""
+    if server is cluster.published or any(transaction.row in cluster.writes for transaction in tail):
+        truth.tally.violate(
+            Violation.COPY_DISCARDS_WRITES, f"a rewind cuts acknowledged writes, or the primary {server}"
+        )
+    for member in cluster.members:
+        if member is not server and any(transaction in member.data.history for transaction in tail):
+            truth.tally.violate(Violation.DIVERGED_REPLICA, f"a rewind of {server} cuts what {member} has")
 
 
 def judge_attached(truth: Truth, cluster: Cluster, server: Server, recovery: Recovery) -> None:

@@ -145,6 +145,7 @@ class Data:
         executed: MySQL's `gtid_executed`.
         binlog_state: See `newest_by_writer`.
         replicated: MariaDB's `gtid_slave_pos`.
+        prepared: Logged transactions that the engine has not committed yet.
         applying: The transaction that the applier has logged, and not yet committed.
         retrieved: MySQL's `Retrieved_Gtid_Set`.
         persisted: Variables that MySQL sets at its start, over the option file.
@@ -160,6 +161,7 @@ class Data:
     executed: Gtids = field(default_factory=Gtids)
     binlog_state: dict[int, Transaction] = field(default_factory=dict)
     replicated: Position = field(default_factory=dict)
+    prepared: set[Transaction] = field(default_factory=set)
     applying: Transaction | None = None
     relay_log: deque[Relayed] = field(default_factory=deque)
     retrieved: Gtids = field(default_factory=Gtids)
@@ -251,9 +253,36 @@ class Data:
         self.executed = Gtids(self.history)
         if self.applying is not None and self.applying in self.executed:
             self.note_replicated(self.applying)
-        self.applying = None
+        self.applying, self.prepared = None, set()
         self.binlog_state = newest_by_writer(self.history)
         self.rotate()
+
+    def beyond(self, gtid_set: str, *, mariadb: bool) -> list[Transaction]:
+        """Return the transactions in the binary log that a GTID set or a position lacks."""
+        logged = self.history[self.files[0].start :]
+        if mariadb:
+            reached = numbers_in(gtid_set)
+            return [transaction for transaction in logged if transaction.number > reached.get(transaction.domain, 0)]
+        members = (member.strip().split(":") for member in gtid_set.split(",") if member)
+        spans = [(uuid, span.split("-")) for uuid, *texts in members for span in texts]
+        return [
+            transaction
+            for transaction in logged
+            if not any(
+                uuid == transaction.server_uuid and int(span[0]) <= transaction.number <= int(span[-1])
+                for uuid, span in spans
+            )
+        ]
+
+    def cut(self, count: int, *, keeps_gtids: bool) -> None:
+        """Cut the last transactions from the log. Committed ones keep their rows, and on MySQL their GTIDs."""
+        tail = self.history[-count:]
+        self.rows -= {transaction.row for transaction in tail if transaction in self.prepared}
+        self.history[-count:] = [
+            transaction for transaction in tail if keeps_gtids and transaction not in self.prepared
+        ]
+        del self.logged_s[len(self.history) :]
+        self.executed, self.binlog_state = Gtids(self.history), newest_by_writer(self.history)
 
     def lose_transactions(self, since_s: float, server_id: int) -> None:
         """Lose the transactions that were logged after a moment; older files were synced when they were closed."""
@@ -284,6 +313,7 @@ class Data:
             logged_s=list(self.logged_s),
             files=list(self.files),
             rows=set(self.rows),
+            prepared=set(self.prepared),
             relay_log=deque(),
             retrieved=Gtids(),
             persisted=dict(self.persisted),

@@ -98,6 +98,7 @@ class Server:
         has_lost_data: A fault has taken transactions from it.
         is_gone: A fault that never ends has hit it, and nothing starts it again.
         must_stay_stopped: A person or an error about data has stopped its replication, which has not started since.
+        is_locked: A rewind has locked its data directory, and starts it afterwards.
         stopped_process_id: The last process whose end its agent has confirmed in a fence.
         stalled: Why its disk completes no write; None = it does.
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
@@ -135,6 +136,7 @@ class Server:
     has_lost_data: bool = False
     is_gone: bool = False
     must_stay_stopped: bool = False
+    is_locked: bool = False
     stopped_process_id: int = 0
     wake_up_s: float = 0.0
     stalled: WaitCause | None = None
@@ -182,7 +184,7 @@ class Server:
 
     def start(self, *, skips_replica_start: bool = False) -> None:
         """Start a process, which by default starts the threads of a stored channel; no effect if one is running."""
-        if self.running or self.is_gone:
+        if self.running or self.is_gone or self.is_locked:
             return
         self.variables = replace(self.option_file, wait_point=self.option_file.wait_point or self.release.wait_point)
         for name, value in self.data.persisted.items():
@@ -394,7 +396,9 @@ class Server:
                 self.data.executed.add(transaction)
             world.changed()
             if self.variables.source_enabled:
+                self.data.prepared |= {transaction} if self.variables.wait_point == "AFTER_SYNC" else set()
                 await self._await_replicas(len(self.data.history), session)
+            self.data.prepared.discard(transaction)
             self.data.executed.add(transaction)
             return transaction
         finally:

@@ -10,8 +10,10 @@ from datetime import UTC, datetime, timedelta
 
 from services.recovery.api.agent_server import AgentServicer
 from services.recovery.controller.audit import Audit
+from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
+from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.engine.lease import LeaseGuard, LeaseState
@@ -292,6 +294,12 @@ def recovery_node(
         audit,
         apply_timeout,
         side_effects,
-        AgentServicer(lambda: node, list, None, lambda *_: asyncio.sleep(0, "no agent connects")),
+        AgentServicer(
+            lambda: node,
+            list,
+            None,
+            lambda *_: asyncio.sleep(0, "no agent connects"),
+            lambda: Rewinds(RecoveryApp(node)),
+        ),
     )
     return node

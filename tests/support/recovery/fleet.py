@@ -75,6 +75,8 @@ class FakeFleet:
         if isinstance(command, VerifyCommand):
             return self._verify(command)
         assert key is not None
+        if kind is StepKind.REWIND:  # The agent does it.
+            return StepResult(number, StepState.DONE)
         if key in self.dead:
             return StepResult(number, StepState.FAILED, error="connection refused", dead=True, gone=key in self.gone)
         self.statements.append((key.host, kind))
@@ -120,7 +122,7 @@ class FakeFleet:
                 return StepResult(number, StepState.DONE)
             case StepKind.LOCK_OUT | StepKind.INVENTORY | StepKind.PREPARE | StepKind.EXPORT | StepKind.COMPARE:
                 return StepResult(number, StepState.DONE)
-            case StepKind.AWAIT_WRITES:
+            case StepKind.AWAIT_WRITES | StepKind.KILL | StepKind.CHECK_ROWS:
                 return StepResult(number, StepState.DONE)
             case StepKind.RECONNECT:
                 self._thread(key, io_state=ThreadState.CONNECTING)

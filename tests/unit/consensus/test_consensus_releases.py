@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "a968ba27e51ac6d150ff5602fd9ded81"
+DIGEST = "f97af4c1a159236e6222072a21674a13"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -17,7 +17,7 @@ from services.recovery.core.cluster.declarations import resumption
 from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
 from services.recovery.core.cluster.record import Closure, ClusterRecord, MemberRecord, Pause, ReplacedPrimary
 from services.recovery.core.model.finding import BlockerKind, Finding
-from services.recovery.core.model.plan import ExtraTransactions
+from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
@@ -81,12 +81,15 @@ def decided(
     role: Role = Role.REPLICA,
     findings: tuple[Finding, ...] = (),
     is_drifting: bool = False,
+    tail: str = "",
     **more: Any,
 ) -> Decision:
     """Return the decision about a cluster whose record has `p` as the primary, and this role for `a`."""
     record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{role.value: A})
     node = node_with(*servers, **{"record": record, **more})
     node.node_state.change_findings(findings, (), first=True)
+    if tail:
+        return decide.decide(replace(node.app.decisions._known_about(CLUSTER), tails={A.key: tail}))
     return node.app.decisions.decision_for(CLUSTER, is_drifting=is_drifting)
 
 
@@ -507,7 +510,14 @@ WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
 COPIES = {"rebuild_automatically": True}
 UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
 TIMED_OUT = replica("a", sql_state=ThreadState.OFF, sql_errno=1205, **ON)
+CRASHED = replace(DETACHED, reading=UNREADABLE, semi_sync=replace(SEMI_SYNC, wait_point="AFTER_SYNC"))
+WAITED = AcknowledgedTransactions(
+    AcknowledgedState.BOUNDED, gtids(100), UNTIL_ACKNOWLEDGED, log_position=BinlogPosition("binlog.000001", 4)
+)
+STARTING: dict[str, Any] = {"record": recorded(Role.DEPOSED, a={"acknowledged": WAITED}), "tail": f"{A.server_uuid}:1"}
 BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
+    "crashed primary is about to start": ((UP, CRASHED), STARTING, Row.REWIND, RecoveryKind.REWIND),
+    "the same, but the cluster is only watched": ((UP, CRASHED), {**STARTING, "mode": Mode.OBSERVE}, Row.REWIND, {}),
     "member of a group is writable": (
         (in_group(UP, GroupMemberRole.PRIMARY), in_group(BY_HAND, GroupMemberRole.PRIMARY)), {"role": Role.DEPOSED},
         Row.WRITER_BY_DESIGN, {"a": Role.REPLICA},

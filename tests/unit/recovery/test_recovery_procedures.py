@@ -139,6 +139,10 @@ SCENARIOS = [
         [primary(reading=READ), replica("i", reading=UNREADABLE), replica("a", source=key("i"))],
     ),
     (recovery_of(RecoveryKind.FORMER_PRIMARY, successor=key("a")), [primary(reading=READ), PROMOTED]),
+    (
+        recovery_of(RecoveryKind.REWIND, successor=key("a"), rewound=f"{primary().server_uuid}:101"),
+        [primary(), PROMOTED],
+    ),
     (recovery_of(RecoveryKind.REJOIN, successor=key("a")), [primary(reading=READ), PROMOTED]),
     (recovery_of(RecoveryKind.REBUILD, successor=key("a")), [primary(reading=READ), PROMOTED]),
     (recovery_of(RecoveryKind.RESTARTED_PRIMARY), [primary(reading=READ, read_only=True), live("a", read_only=False)]),

@@ -298,8 +298,10 @@ def _after_publication(member: ClusterMember) -> ClusterMember:
 
 def _without_outdated_errant(member: ClusterMember) -> ClusterMember:
     """What is known of a former primary's transactions does not describe those that it gets in a later role."""
-    is_outdated = member.role in (Role.PRIMARY, Role.REPLICA) and (member.acknowledged or member.errant)
-    return replace(member, acknowledged=b"", errant=b"") if is_outdated else member
+    is_outdated = member.role in (Role.PRIMARY, Role.REPLICA) and (
+        member.acknowledged or member.errant or member.rewound
+    )
+    return replace(member, acknowledged=b"", errant=b"", rewound="", rewind_id="") if is_outdated else member
 
 
 def _without_back_off(member: ClusterMember) -> ClusterMember:

@@ -219,6 +219,8 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     forked_by: int = 0
     last_process: int = 0
     skipped: str = ""
+    rewound: str = ""
+    rewind_id: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

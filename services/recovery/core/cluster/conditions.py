@@ -15,6 +15,7 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import awaited_servers
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
+from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.mysql.extra_transactions import Same, Unknown, compare
@@ -250,6 +251,18 @@ def was_primary(member: Member, known: DecisionInput) -> bool:
 def is_reinstalled(member: Member, _: DecisionInput) -> bool:
     """The server at its address has no source."""
     return member.other_server is not None and not member.other_server.sources
+
+
+def is_starting(member: Member, known: DecisionInput) -> bool:
+    """Its start after a crash waits, and its agent has found transactions that could be cut from its binary log."""
+    return member.key in known.tails
+
+
+def may_be_rewound(member: Member, known: DecisionInput) -> bool:
+    """Its policy has `rewind`, it has provably acknowledged none of them, and no other member has any."""
+    if why_no_rewind(member, known.policy_of(member.key), known.now):
+        return False
+    return not why_tail_stays(member, known.cluster, known.tails[member.key])
 
 
 def may_rejoin(member: Member, known: DecisionInput) -> bool:

@@ -133,6 +133,7 @@ OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
 """The cluster has a primary with all its data, which takes writes unless an operator has closed them."""
 
 REPAIRS: Final[Sequence[Rule[Call]]] = (
+    Rule(Row.REWIND, DEPOSED, SILENT, [it.is_starting, it.may_be_rewound], do.rewind),
     Rule(Row.RETURNED, DEPOSED, RESPONDS, [it.is_read_only, it.may_rejoin, it.can_rejoin_now], do.rejoin),
     Rule(Row.NOT_COMPARED, DEPOSED, RESPONDS, [it.is_read_only], do.fence),
     Rule(Row.CANNOT_REJOIN, FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild),

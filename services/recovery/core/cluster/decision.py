@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
@@ -82,6 +82,7 @@ class Row(enum.Enum):
     WRITES_OWED = enum.auto()
     REPORTED = enum.auto()
 
+    REWIND = enum.auto()
     RETURNED = enum.auto()
     NOT_COMPARED = enum.auto()
     CANNOT_REJOIN = enum.auto()
@@ -103,6 +104,7 @@ _CODES: Final = {
     RecoveryKind.FORMER_PRIMARY: "NeedsFence",
     RecoveryKind.RESTARTED_PRIMARY: "RestartedPrimary",
     RecoveryKind.READ_ONLY_PRIMARY: "NoWriteableMasterStructureWarning",
+    RecoveryKind.REWIND: "CanRewind",
     RecoveryKind.REJOIN: "CanRejoin",
     RecoveryKind.REBUILD: "NeedsRebuild",
     RecoveryKind.RECONCILE: "DurabilityReduced",
@@ -189,6 +191,7 @@ class DecisionInput:
         situation: Returns the input of a plan for a server.
         plan: Returns the dry run of a procedure.
         has_rebuild_hook: The settings of this node have one.
+        tails: For each server whose start waits for this decision, the GTID set that its agent could cut from its log.
     """
 
     cluster: Cluster
@@ -204,6 +207,7 @@ class DecisionInput:
     situation: Callable[[InstanceKey], Situation]
     plan: Callable[[Action], Plan]
     has_rebuild_hook: bool = False
+    tails: Mapping[InstanceKey, str] = field(default_factory=dict)
 
     @property
     def primary(self) -> Member:

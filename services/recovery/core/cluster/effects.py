@@ -134,6 +134,12 @@ def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
         yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
 
 
+def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Let its agent save them and cut them, so that its start rolls them back."""
+    reason = "it is about to start with transactions that it never acknowledged"
+    yield known.action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
+
+
 def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     """Fence it and compare it with the primary; attach it if it has nothing more."""
     yield rejoin_of(row, member, known)

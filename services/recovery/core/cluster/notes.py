@@ -18,6 +18,7 @@ from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
+from services.recovery.core.safety.rewind import needs_row_check
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import Unknown, compare, skipped_writes, why_cannot_catch_up
@@ -30,6 +31,7 @@ UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
 _PAUSES: Final = {
     RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.REWIND: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
     RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
@@ -72,6 +74,8 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
             is_copy = (step.kind, step.state) == (StepKind.COMPARE, StepState.DONE)
             member = member.with_data_of_primary() if is_copy else member
             notes += [replace(member, role=role)] if role is not None else []
+            if step.kind is StepKind.REWIND:  # The log may be cut from the intent on.
+                notes.append(replace(member, rewound=run.recovery.rewound, rewind_id=run.recovery.recovery_id))
     return notes
 
 
@@ -136,7 +140,8 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     """
     if record is None:
         return []
-    of_steps = notes_of_steps(run, run.recovery.steps) if run.recovery.kind.attaches else []
+    changes_data = run.recovery.kind.attaches or run.recovery.kind is RecoveryKind.REWIND
+    of_steps = notes_of_steps(run, run.recovery.steps) if changes_data else []
     notes = {member.server_uuid: member for member in (*of_steps, *_roles_at_end(record, run)) if member.server_uuid}
     if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
         former = notes.get(former.server_uuid, former)
@@ -182,7 +187,8 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     elif (
         run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
     ):
-        yield replace(subject, role=_role_after_fence(subject.role, run))
+        rewound = "" if run.is_done(StepKind.CHECK_ROWS) else subject.rewound
+        yield replace(subject, role=_role_after_fence(subject.role, run), rewound=rewound)
 
 
 def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
@@ -206,6 +212,10 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     comparison = compare(run.situation().as_writer(run.old_primary), run.successor)
     if recovery.loss.gtid_set or isinstance(comparison, Unknown):
         return Role.DIVERGED
+    if needs_row_check(run.cluster.record_at(recovery.failed), run.old_primary) and not run.is_done(
+        StepKind.CHECK_ROWS
+    ):
+        return role
     if recovery.kind.attaches and why_cannot_catch_up(run.old_primary, run.successor):
         return Role.DIVERGED
     return Role.FENCED if role is Role.DEPOSED else role

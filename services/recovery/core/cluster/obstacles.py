@@ -52,8 +52,8 @@ def obstacle_of(action: Action, known: DecisionInput) -> Obstacle | None:
         return Obstacle(blocked)
     if action.is_reported and not is_current(action.finding, known):
         return Obstacle()
-    if action.is_fence or (action.kind is not None and action.kind.reconciles):  # Nothing refuses these.
-        return None
+    if action.is_fence or action.kind is RecoveryKind.REWIND or (action.kind is not None and action.kind.reconciles):
+        return None  # No dry run refuses these.
     plan = known.plan(action)
     if plan.successor is not None and (action.row is not Row.ADOPT or plan.successor == action.target):
         return None

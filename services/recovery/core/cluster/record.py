@@ -48,6 +48,8 @@ class MemberRecord:
         forked_by: The `Setback.process` of the primary, if that setback is the only reason for `forked`; else 0.
         last_process: While `process` is 0, the last value that it had. Setbacks up to that process are settled.
         skipped: MariaDB: GTIDs that a primary wrote before its promotion, and that this member never receives.
+        rewound, rewind_id: The GTID set that a rewind was ordered to cut from its log, and that recovery. Empty: there
+            was none, or its rows are known to be gone.
     """
 
     server_uuid: str
@@ -67,6 +69,8 @@ class MemberRecord:
     forked_by: int = 0
     last_process: int = 0
     skipped: str = ""
+    rewound: str = ""
+    rewind_id: str = ""
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
@@ -80,7 +84,7 @@ class MemberRecord:
 
     def with_data_of_primary(self) -> MemberRecord:
         """Return it after a copy, or after an operator has compared its rows."""
-        return replace(self, forked=False, forked_by=0, skipped="")
+        return replace(self, forked=False, forked_by=0, skipped="", rewound="")
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -38,6 +38,7 @@ from services.recovery.core.procedures.reconnect import reconnect
 from services.recovery.core.procedures.rejoin import rejoin
 from services.recovery.core.procedures.relocate import relocate
 from services.recovery.core.procedures.reopen import reopen
+from services.recovery.core.procedures.rewind import rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects, SideEffectSchedule
 from services.recovery.core.procedures.standby import move_for_standby
@@ -64,6 +65,7 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.DEAD_INTERMEDIATE: relocate,
     RecoveryKind.DEAD_GROUP_MEMBER: relocate,
     RecoveryKind.FORMER_PRIMARY: fence_former_primary,
+    RecoveryKind.REWIND: rewind,
     RecoveryKind.REJOIN: rejoin,
     RecoveryKind.REBUILD: rebuild,
     RecoveryKind.READ_ONLY_PRIMARY: reopen,
@@ -119,6 +121,7 @@ class RecoveryMachine:
         side_effects: SideEffects = NO_SIDE_EFFECTS,
         *,
         has_agent: bool = False,
+        asks_for_rewinds: bool = False,
     ) -> None:
         """Continue from the current state of a recovery.
 
@@ -126,10 +129,12 @@ class RecoveryMachine:
             apply_timeout: Longest time without progress of the candidate's applier, unless the request sets a limit.
             cluster: As it is now; None: one without a record, and with the default policy.
             has_agent: See `Situation`.
+            asks_for_rewinds: See `Run`.
         """
         self.run = Run(recovery, cluster or Cluster(recovery.cluster_id), apply_timeout)
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
         self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is failover
+        self.run.asks_for_rewinds = asks_for_rewinds
         self.run.has_routers = side_effects.has_routers
         self._side_effects = SideEffectSchedule(self.run, side_effects)
         self._late_fences = LateFences(self.run)

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Final, Self
 
 from services.recovery.core.model.step import RecoveryKind, Step
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.key import InstanceKey
 
 
@@ -94,6 +95,7 @@ class AcknowledgedTransactions:
     until_time: datetime | None = None
     found_time: datetime | None = None
     process_ended: bool = False
+    log_position: BinlogPosition | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -180,6 +180,7 @@ class Recovery:
     trace_id: str = ""
     parent_span_id: str = ""
     failure_time: datetime | None = None
+    rewound: str = ""
 
     @property
     def counts_as_promotion(self) -> bool:

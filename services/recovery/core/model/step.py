@@ -37,6 +37,9 @@ class StepKind(enum.Enum):
     FREEZE = "freeze"
     RESCUE = "rescue"
     END_RESCUE = "end_rescue"
+    KILL = "kill"
+    REWIND = "rewind"
+    CHECK_ROWS = "check_rows"
     CHOOSE = "choose"
     SEMI_SYNC = "semi_sync"
     CONFIGURE = "configure"
@@ -178,6 +181,7 @@ class RecoveryKind(enum.Enum):
     STOPPED_REPLICA = "stopped_replica"
     READ_ONLY_PRIMARY = "read_only_primary"
     RESTARTED_PRIMARY = "restarted_primary"
+    REWIND = "rewind"
     REJOIN = "rejoin"
     REBUILD = "rebuild"
     FORCED_FAILOVER = "forced_failover"
@@ -215,6 +219,7 @@ class RecoveryKind(enum.Enum):
             RecoveryKind.UPSTREAM,
             RecoveryKind.STANDBY,
             RecoveryKind.STOPPED_REPLICA,
+            RecoveryKind.REWIND,
             RecoveryKind.REJOIN,
             RecoveryKind.REBUILD,
             RecoveryKind.TOPOLOGY_CHANGE,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.loss import actual_loss
 from services.recovery.core.steps.catalogue import as_command
@@ -17,7 +18,7 @@ from services.shared.topology.role import Role
 
 def fence_former_primary(run: Run) -> Procedure[None]:
     """Make a server read-only, and record the transactions that only it has if a primary can be compared with it."""
-    if not (yield from _set_read_only(run)):
+    if not (yield from kill_for_rewind(run)) and not (yield from _set_read_only(run)):
         yield from fence(run) if run.recovery.successor is None else fence_and_compare(run)
     run.end(RecoveryState.SUCCEEDED)
 
@@ -49,6 +50,7 @@ def fence_and_compare(run: Run) -> Procedure[None]:
     fenced = replace(fenced, reading=fenced.reading and run.situation().as_writer(fenced.reading))
     loss, extra = actual_loss(run.recovery, fenced, verified.reading)
     run.update(loss=loss, extra=extra)
+    yield from check_rows(run)
 
 
 def require(step: Step | Command) -> Procedure[StepResult]:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
@@ -19,6 +19,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.safety.rewind import needs_row_check
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
@@ -120,6 +121,12 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
                 f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
                 f" {rebuild} exports them and replaces its data"
             )
+    record, checks = situation.cluster.record_at(server.key), situation.steps_on(server, StepKind.CHECK_ROWS)
+    if needs_row_check(record, server) and not (checks and checks[-1].state is StepState.DONE):
+        return (
+            PlanRefusal.QUARANTINED,
+            f"{server.key} may have the rows of transactions that its rewind has cut: {rebuild}",
+        )
     # A new installation has the server ID of the member that it replaces, so it would skip its transactions, too.
     if reason := why_cannot_catch_up(replace(server, server_uuid=situation.failed_uuid or server.server_uuid), primary):
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"

@@ -73,6 +73,7 @@ class Run:
         read_times: When each was read, unless a step has changed it since.
         rebuild_hook: See `Situation`.
         has_agent: See `Situation`; as it was when this leader began.
+        asks_for_rewinds: The agent of the failed server has reported that each start does.
         has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
         rescue: See `Situation`.
@@ -93,6 +94,7 @@ class Run:
         self.read_times: dict[InstanceKey, datetime] = {}
         self.rebuild_hook = ""
         self.has_agent = False
+        self.asks_for_rewinds = False
         self.has_routers = False
         self.fence: StepResult | None = None
         self.rescue: RescueResult | None = None

@@ -26,7 +26,7 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
-from services.recovery.core.servers.agents import LogOffer
+from services.recovery.core.servers.agents import LogOffer, search_start
 from services.recovery.core.servers.positions import Held, common, empty_set, executed, missing, union, union_all
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
@@ -34,6 +34,7 @@ from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_run_for, start_time, started_after
@@ -150,8 +151,18 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
     most = received if shows_waiting_commits(situation) else union(last, received)
-    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended)
+    bound = AcknowledgedTransactions(
+        AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended, _log_position(primary, read)
+    )
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
+
+
+def _log_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosition | None:
+    """Return the file that a primary was last seen to write, and an offset before which a replica has everything."""
+    if primary.binlog_position is None:
+        return None
+    file, starts = primary.binlog_position.file, (search_start(replica, primary) for replica in replicas)
+    return BinlogPosition(file, max((start.position for start in starts if start and start.file == file), default=0))
 
 
 def _acknowledgers(

@@ -16,6 +16,8 @@ from services.shared.topology.key import InstanceKey
 _FENCED_WITHIN: Final = timedelta(minutes=1)
 """A former primary that is not fenced this long after its restart belongs to an operator, or the nodes do not pass
 its firewall, as behind NAT."""
+SAVED_TAIL: Final = "rewound-"
+"""With the ID of a rewind, the name under which its transactions are exported."""
 
 
 class AgentFailed(Exception):
@@ -31,6 +33,16 @@ class LogOffer:
     rebooted: bool = False
     port: int = 0
     password: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class TailSearch:
+    """What an agent needs to find the transactions that a rewind would cut; fields as in `RewindResponse.Search`."""
+
+    gtid_set: str
+    start: BinlogPosition
+    server_id: int
+    server_uuid: str
 
 
 class PortRule(enum.Enum):

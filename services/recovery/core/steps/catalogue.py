@@ -38,6 +38,7 @@ from services.recovery.core.steps.reconnect import ReconnectCommand
 from services.recovery.core.steps.repoint import RepointCommand
 from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
 from services.recovery.core.steps.restore import RestoreCommand
+from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RewindCommand
 from services.recovery.core.steps.upstream import UpstreamCommand
 from services.recovery.core.steps.verify import VerifyCommand
 
@@ -52,6 +53,9 @@ _CLASSES: Final[tuple[type[Command], ...]] = (
     FreezeCommand,
     RescueCommand,
     EndRescueCommand,
+    KillCommand,
+    RewindCommand,
+    CheckRowsCommand,
     ChooseCommand,
     SemiSyncCommand,
     ConfigureCommand,

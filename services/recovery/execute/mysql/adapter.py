@@ -139,6 +139,11 @@ class MysqlAdapter:
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
         return export_to_directory(key, primary, self._export_connection, self._settings.export_dir, show)
 
+    def first_committed(self, key: InstanceKey, tail: bytes) -> str:
+        from services.recovery.export.rolled_back import first_committed  # Most processes never need the decoder.
+
+        return first_committed(key, tail, self._export_connection)
+
 
 class MysqlExecutor(StepExecutor):
     """The executor for real servers."""

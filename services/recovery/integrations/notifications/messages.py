@@ -357,6 +357,7 @@ _DONE: Final = {
     RecoveryKind.RECONCILE: "the durability settings were applied to {failed} and its replicas",
     RecoveryKind.READ_ONLY_PRIMARY: "the primary {failed} was read-only and accepts writes again",
     RecoveryKind.RESTARTED_PRIMARY: "the primary {failed} has restarted and accepts writes again",
+    RecoveryKind.REWIND: "{failed} was rewound: it rolls back the transactions that it never acknowledged",
     RecoveryKind.REJOIN: "{failed} replicates from {successor}",
     RecoveryKind.REBUILD: "{failed} was rebuilt, and replicates from {successor}",
     RecoveryKind.SWITCHOVER: "{successor} is the new primary in place of {failed}, as requested",
@@ -367,6 +368,8 @@ _DONE: Final = {
 
 def _title(recovery: Recovery) -> str:
     names = {"failed": recovery.failed, "successor": recovery.successor}
+    if recovery.is_done(StepKind.KILL):
+        return f"the former primary {recovery.failed} came back with waiting commits, and was killed for a rewind"
     if recovery.state.promoted:
         done = _DONE.get(recovery.kind, "{failed} has failed, {successor} is the new primary").format(**names)
         done += "; WRITES MAY STILL FAIL" if recovery.outage_open else ""
@@ -405,7 +408,7 @@ def _problem(recovery: Recovery) -> Facts:
 def _outcome(recovery: Recovery) -> Facts:
     if recovery.error:
         yield "Error", recovery.error.rstrip(".")
-    if (export := recovery.last_step(StepKind.EXPORT)) is not None and export.outcome:
+    if (export := recovery.last_step(StepKind.EXPORT) or recovery.last_step(StepKind.REWIND)) and export.outcome:
         yield "Export", export.outcome
     promoted = recovery.promotion_time
     if promoted is not None:

@@ -1,0 +1,60 @@
+"""Answers the agent of a server that is about to start. The decision orders the rewind; see `Row.REWIND`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.decision import Row
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.safety.rewind import tail_search, why_no_rewind, why_tail_stays
+from services.recovery.core.servers.agents import TailSearch
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.key import InstanceKey
+
+_POLL_S: Final = 0.05
+_NO_MEMBER: Final = "it is not a member of a published cluster"
+
+
+class Rewinds:
+    """Its methods wait until they are cancelled: the agent limits the delay of a start."""
+
+    def __init__(self, app: RecoveryApp) -> None:
+        self._app = app
+        self._node = app.node
+
+    async def search_for(self, server: InstanceKey) -> TailSearch | str:
+        """Return what to look for in the log of a server, or why it starts as it is; its failover is waited for."""
+        while True:
+            cluster, member = self._member(server)
+            if member is None:
+                return _NO_MEMBER
+            running = self._node.state.open_record(cluster.cluster_id)
+            if running is None or running.recovery.failed != server or not running.recovery.kind.begins_with_freeze:
+                if reason := why_no_rewind(member, self._node.policies.policy(cluster.cluster_id, server), utc_now()):
+                    return reason
+                if not cluster.awaits_reading:
+                    return tail_search(member, cluster)
+            await asyncio.sleep(_POLL_S)
+
+    async def refusal(self, server: InstanceKey, gtid_set: str) -> str:
+        """Have the cluster of a server decided, and return once its tail is refused, with the reason."""
+        while True:
+            cluster, member = self._member(server)
+            if member is None:
+                return _NO_MEMBER
+            if self._node.state.open_record(cluster.cluster_id) is None and not cluster.awaits_reading:
+                policy = self._node.policies.policy(cluster.cluster_id, server)
+                if reason := why_no_rewind(member, policy, utc_now()) or why_tail_stays(member, cluster, gtid_set):
+                    return reason
+                for wait in self._app.decisions.decision_for(cluster.cluster_id).waits:
+                    if wait.row is Row.REWIND and wait.server == server and wait.is_held:
+                        return wait.blocked.reason
+                self._app.decide_soon(cluster.cluster_id)
+            await asyncio.sleep(_POLL_S)
+
+    def _member(self, server: InstanceKey) -> tuple[Cluster, Member | None]:
+        cluster = self._node.situation(server).cluster
+        return cluster, cluster.member_at(server)

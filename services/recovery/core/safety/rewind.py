@@ -1,0 +1,125 @@
+"""When transactions may be cut from the binary log of a former primary. Pure. See `docs/concepts/rewind.md`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.servers.agents import TailSearch
+from services.recovery.core.servers.positions import common, parsed
+from services.recovery.core.steps.operations import dialect_of
+from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
+from services.shared.mysql.gtid import MariadbGtidSet
+from services.shared.registry.policy import Policy
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+_GTIDS_IN_INNODB: Final = (8, 0, 17)
+_LONGEST_SET: Final = 200
+"""The last transactions of one server are consecutive."""
+
+
+def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
+    """Return why the last transactions of a member must stay, whichever they are; empty = they may be cut.
+
+    Its failover has proven that it waited for replicas, and names the file that it wrote then. As each start begins a
+    new file, a log that ends with that file has only commits of that process.
+    """
+    acknowledged, server = member.record.acknowledged, member.instance
+    if member.role is not Role.DEPOSED:
+        return f"it has the role `{member.role.value}`"
+    if not policy.rewind:
+        return f"rewinds are switched off by {policy.source_of('rewind')}"
+    if acknowledged is None or acknowledged.until_time is None or acknowledged.log_position is None:
+        return "its failover has not proven by semi-sync which commits it had acknowledged"
+    if now >= acknowledged.until_time:
+        return "its wait for replicas may have timed out"
+    if server is None or server.flavor is None or not server.server_id or member.is_forked:
+        return "its history is not known"
+    if server.semi_sync.wait_point != "AFTER_SYNC":
+        return "its wait point is not AFTER_SYNC, so it has committed before it waited"
+    if server.settings is not None and server.settings.binlog_encryption:
+        return "its binary log is encrypted"
+    if server.flavor is Flavor.MARIADB:
+        return "" if server.binlog_format == "ROW" else "on MariaDB, a rewind needs binlog_format = ROW"
+    return "" if dialect_of(server).version >= _GTIDS_IN_INNODB else "a rewind needs MySQL 8.0.17 or later"
+
+
+def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
+    """Return what must stay in the log of a member that may be rewound, or why that is not known."""
+    acknowledged, server, primary = member.record.acknowledged, member.instance, cluster.primary
+    if acknowledged is None or acknowledged.log_position is None or server is None:
+        return "its history is not known"
+    if primary is None or primary.reading is None or not cluster.is_led or primary.has_restarted or primary.is_forked:
+        return "the cluster has no confirmed primary"
+    at_most = replace(server, executed_gtid_set=acknowledged.gtid_set, mariadb_gtid_state=None)
+    if not isinstance(compare(at_most, primary.reading), Same):
+        return f"{primary.key} is not known to have all that it may have acknowledged"
+    kept = [primary.reading.executed_gtid_set]
+    if server.flavor is Flavor.MARIADB:  # The new primary has reused the sequence numbers of the tail.
+        newest = _newest(primary.reading).items()
+        kept = [f"{domain}-{writer}-{last}" for (domain, writer), last in newest if writer == server.server_id]
+    if (gtids := parsed(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept))))) is None:
+        return "its history is not known"
+    return TailSearch(str(gtids), acknowledged.log_position, server.server_id, server.server_uuid)
+
+
+def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
+    """Return why the transactions that the agent has found by `tail_search` must not be cut; empty = they may.
+
+    No other member may have them: the server will assign their GTIDs again when it is the primary.
+    """
+    if isinstance(search := tail_search(member, cluster), str):
+        return search
+    assert member.instance is not None
+    assert cluster.primary is not None
+    tail, kept = (parsed(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
+    if len(gtid_set) > _LONGEST_SET or not tail or kept is None or common(tail, kept):
+        return "its agent has not named transactions that only it has"
+    if member.record.rewound not in ("", gtid_set):
+        return f"another rewind has been ordered, of {member.record.rewound}"
+    for other in (other for other in cluster.others if other.record.server_uuid != member.record.server_uuid):
+        last = other.instance
+        has_followed = last is not None and other.role is Role.REPLICA and cluster.primary.key in last.sources
+        if last is None or not (other.reading is not None or has_followed):
+            return f"{other.key} does not respond, and may have received {gtid_set}"
+        if _may_have(last, gtid_set):
+            return f"{other.key} has received some of {gtid_set}"
+    return ""
+
+
+def _may_have(server: Instance, gtid_set: str) -> bool:
+    tail, has = parsed(server.flavor, gtid_set), parsed(server.flavor, _received(server))
+    if tail is None or has is None:
+        return True
+    if not isinstance(tail, MariadbGtidSet):
+        return bool(common(tail, has))
+    newest = _newest(server)
+    written = (f"{origin[0]}-{origin[1]}-{newest[origin]}" for origin in newest_by_server(gtid_set) if origin in newest)
+    return bool(tail & MariadbGtidSet.parse(",".join(written)))
+
+
+def _received(server: Instance) -> str:
+    relayed = (channel.received_gtid_set for channel in server.channels)
+    return ",".join(filter(None, (server.executed_gtid_set, *relayed)))
+
+
+def _newest(server: Instance) -> dict[tuple[int, int], int]:
+    """Return the last sequence number that a MariaDB server has of each domain and writer."""
+    state = server.mariadb_gtid_state
+    return newest_by_server(f"{_received(server)},{state.binlog_state if state else ''}")
+
+
+def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
+    """Return whether a server may have the rows of transactions that a rewind has cut, although it lacks their GTIDs.
+
+    MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
+    also keeps them in InnoDB, so that the usual comparison finds a committed one.
+    """
+    is_rewound = record is not None and bool(record.rewound) and record.role is not Role.COPYING
+    return is_rewound and server.flavor is Flavor.MARIADB

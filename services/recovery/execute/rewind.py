@@ -1,0 +1,30 @@
+"""What the steps of a rewind read from a server. Its agent makes the changes. Runs in a thread."""
+
+from __future__ import annotations
+
+from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
+from services.recovery.execute.work import Work
+from services.recovery.export.errors import ExportFailed
+from services.shared.mysql.errors import ConnectionLost, ServerTimeout, ServerUnreachable
+from services.shared.topology.server import WaitCause
+
+
+def find_waiting_commits(work: Work[KillCommand]) -> StepResult:
+    if work.session.wait_cause() is WaitCause.SEMI_SYNC:
+        return work.done("its commits wait for replicas")
+    return StepResult(work.number, StepState.SKIPPED, "no commit waits for replicas")
+
+
+def check_rows(work: Work[CheckRowsCommand]) -> StepResult:
+    try:
+        committed = work.adapter.first_committed(work.instance.key, work.command.tail)
+    except ExportFailed as error:
+        if isinstance(error.__cause__, ConnectionLost | ServerTimeout | ServerUnreachable):
+            return work.failed(error.problem)
+        return RowsResult(work.number, StepState.FAILED, error=error.problem)
+    if committed:
+        problem = f"{committed} was committed, as after a KILL of its session"
+        return RowsResult(work.number, StepState.FAILED, error=problem, committed=True)
+    return work.done("every row is as it was before the transactions that its rewind has cut")
