@@ -91,7 +91,7 @@ async def follow_advice(fleet: Fleet) -> str:
     return requests[0].command
 
 
-def test_lost_site_is_told_as_a_failover_that_needs_no_operator() -> None:
+def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing() -> None:
     async def script(fleet: Fleet) -> None:
         assert status(fleet).endswith("writes work on p.dc1. A failover now would promote r1.dc2, and lose nothing.")
         with fleet.world.cut("dc1"):
@@ -102,8 +102,9 @@ def test_lost_site_is_told_as_a_failover_that_needs_no_operator() -> None:
             story = re.fullmatch(
                 r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\. p\.dc1 \(site dc1\) is down\."
                 r" p\.dc1 will rejoin by itself.* Automatic failover is on hold until every server has been back and"
-                r" healthy for a minute, for 60 min at most\. Nothing to do\. .*"
-                r" Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",
+                r" healthy for a minute, for 60 min at most\. .* would end with commits that wait, .*"
+                r" To do: start mysqld at p\.dc1:3306 with its data .*"
+                r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",
                 status(fleet),
             )
             assert story

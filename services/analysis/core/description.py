@@ -44,10 +44,8 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
         "{it} has {clients} semi-synchronous replicas, more than the {wanted} its commits wait for"
     ),
     FindingKind.READ_ONLY_PRIMARY: "{it} is read-only, with {replicating} of {n} replicas replicating from it",
-    FindingKind.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: (
-        "the only replica of {it} responds but does not replicate: no server could take over"
-    ),
-    FindingKind.PRIMARY_SINGLE_REPLICA_DEAD: "the only replica of {it} does not respond: no server could take over",
+    FindingKind.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: "the only replica of {it} responds but does not replicate",
+    FindingKind.PRIMARY_SINGLE_REPLICA_DEAD: "the only replica of {it} does not respond, so no server could take over",
     FindingKind.ALL_PRIMARY_REPLICAS_NOT_REPLICATING: "all {n} replicas of {it} respond but none replicates",
     FindingKind.ALL_PRIMARY_REPLICAS_NOT_REPLICATING_OR_DEAD: (
         "none of the {n} replicas of {it} replicates, and only {valid} of them respond"

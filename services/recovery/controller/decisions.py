@@ -168,7 +168,9 @@ class Decisions:
         """Return the plan of a call, or a refusal after an error."""
         assert action.kind is not None
         situation = self._node.situation(action.server, automatic=not action.is_requested)
-        situation = replace(situation, kind=action.kind, target=action.target)
+        situation = replace(
+            situation, kind=action.kind, target=action.target, any_target=action.kind is RecoveryKind.SWITCHOVER
+        )
         try:
             if action.kind is RecoveryKind.REBUILD:  # It may need its hook.
                 return plan(situation, self._side_effects(action.finding.cluster_id, action.server))

@@ -15,7 +15,7 @@ from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.registry_gates import Closed
-from services.recovery.core.cluster.remedies import of_no_candidate
+from services.recovery.core.cluster.remedies import of_rehearsal, why_refused
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
@@ -106,8 +106,8 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
 
     crash = plan(situation, side_effects)
     if crash.successor is None:
-        evidence = f"a failover would be refused, because {crash.refusal_reason}"
-        return DryRun(None, not_ready("failover-refused", evidence, of_no_candidate(primary), primary))
+        evidence = f"a failover would be refused, because {why_refused(crash)}"
+        return DryRun(None, not_ready("failover-refused", evidence, of_rehearsal(situation, crash), primary))
     worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
@@ -138,7 +138,7 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     silence = plan(situation, side_effects, until_writable=True, hangs=True)
     if silence.successor is not None:
         return None
-    evidence = f"a primary that hangs or is cut off would not be replaced, because {silence.refusal_reason}"
+    evidence = f"a primary that hangs or is cut off would not be replaced, because {why_refused(silence)}"
     advice = "set a strict durability, require a fence by a hook, or relax the loss rule"
     return not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
@@ -239,7 +239,7 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
     """Yield the recoveries that are blocked now, then the gates that would block a failover."""
     for finding in blocked:
         if finding.blocker not in _EXPECTED_BLOCKERS:
-            evidence = f"{finding.instance} is not recovered yet: {finding.reason}"
+            evidence = f"{finding.instance} is not recovered yet, because {finding.reason}"
             yield not_ready(RECOVERY_BLOCKED, evidence, finding.advice, finding.instance)
     for gate in gates:
         yield not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.advice)
@@ -248,7 +248,7 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
         evidence = f"policy requires a fence, but there is no fencing hook on {', '.join(nodes_without_hook)}"
-        yield not_ready("no-fencing-hook", evidence, "add one as [[hooks.fence]], or do not require a fence")
+        yield not_ready("no-fencing-hook", evidence, "configure [[hooks.fence]] there, or do not require a fence")
 
 
 def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:

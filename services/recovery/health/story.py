@@ -44,6 +44,17 @@ _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = ("several-primaries", "unpublished-writer")
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
 _HOLD: Final = "anti-flapping"
+_LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait")
+_PROCEDURES: Final = {
+    RecoveryKind.SWITCHOVER: "switchover",
+    RecoveryKind.REJOIN: "rejoin",
+    RecoveryKind.REBUILD: "rebuild",
+    RecoveryKind.FORMER_PRIMARY: "fence",
+    RecoveryKind.RECONNECT: "connection test",
+    RecoveryKind.RESTARTED_PRIMARY: "reopening",
+    RecoveryKind.READ_ONLY_PRIMARY: "reopening",
+    RecoveryKind.TOPOLOGY_CHANGE: "change",
+}
 _ORDER: Final = (
     Condition.TYPE_CONSISTENT,
     Condition.TYPE_WRITABLE,
@@ -202,12 +213,16 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     writes, now, cause = outage
     waits, running = list(_waits(facts)), list(_running(facts))
     if _is_resuming(health, facts):
-        return _Present(pb.Story.WRITES_RESUMING, Sentence.WRITES_RESUME(), (), [*waits, _Problem((), facts.promotion)])
+        damage = (other for other in causes if other.type == Condition.TYPE_CONSISTENT)
+        losses = [_evidence(other) for other in damage if other.severity == SEVERITY_CRITICAL]
+        by_urgency = [*waits, *losses, _Problem((), facts.promotion)]
+        return _Present(pb.Story.WRITES_RESUMING, Sentence.WRITES_RESUME(), losses[:1], by_urgency)
 
     leading = _evidence(cause)
     if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
         leading = _Problem([Sentence.PRIMARY_DOWN(server=facts.name_and_site(primary))], cause)
-    down = [other for other in causes if other.instance != health.primary and _is_about_down(other, facts)]
+    told = (health.primary, cause.instance)
+    down = [other for other in causes if other.instance not in told and _is_about_down(other, facts)]
     why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
         return _Present(writes, now, [*why, *running], running)
@@ -280,7 +295,8 @@ def _urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, int, bool]:
 def _is_about_down(cause: Condition, facts: ClusterFacts) -> bool:
     """Return whether a cause is a server that is down. Probes of such a server back off, so its reading may be old."""
     is_unread = cause.type == Condition.TYPE_MONITORED and cause.reason in ("server-down", "no-evidence")
-    is_dead = cause.reason.startswith("dead-primary") and facts.is_replaced(cause.instance)  # With its replicas.
+    is_replaced = cause.instance in map(str, facts.cluster.replaced)  # Its replicas may still be pointed at it.
+    is_dead = cause.reason.startswith(("dead-primary", "dead-co-primary")) and is_replaced
     return (is_unread or is_dead) and facts.down(cause.instance) is not None
 
 
@@ -291,9 +307,10 @@ def _rejoin_error(cause: Condition, facts: ClusterFacts) -> str:
 def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
     """Return the first few causes as problems, in their order. One sentence names all servers that are down."""
     down = [cause for cause in causes if _is_about_down(cause, facts)]
+    is_needed = any(cause.reason in _LACK_OF_REPLICAS for cause in causes)
     distinct: dict[str, _Problem] = {}
     for cause in causes:
-        problem = _of_down(cause, down, facts) if cause in down else _problem(cause, facts)
+        problem = _of_down(cause, down, facts, is_needed=is_needed) if cause in down else _problem(cause, facts)
         distinct.setdefault(" ".join(problem.sentences), problem)
     problems = list(distinct.values())[:_MOST_PROBLEMS]
     if (further := len(distinct) - _MOST_PROBLEMS) > 0:
@@ -314,7 +331,7 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
     if running is not None and running.kind.attaches and cause.instance == str(running.failed):
         return _evidence(cause)._replace(source=None)
     if error := _rejoin_error(cause, facts):
-        return _Problem([Sentence.REJOIN_FAILED(server=cause.instance, error=error)], cause)
+        return _Problem([Sentence.FAILED(procedure="rejoin", server=cause.instance, error=error)], cause)
     return _evidence(cause)
 
 
@@ -324,12 +341,14 @@ def _down_sentence(down: Sequence[Condition], facts: ClusterFacts) -> str:
     return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=names_text(names))
 
 
-def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts) -> _Problem:
+def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts, *, is_needed: bool) -> _Problem:
+    """Return a server that is down. One that will rejoin needs no operator, unless it `is_needed` for a failover."""
     sentence, name = _down_sentence(down, facts), facts.name(InstanceKey.parse(cause.instance))
     if _will_rejoin(cause.instance, facts):
         # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.
         promise = Sentence.WILL_REJOIN if _would_be_cloned(cause.instance, facts) else Sentence.MAY_REJOIN
-        return _Problem([sentence, promise(server=name)], cause, is_optional=cause.severity != SEVERITY_CRITICAL)
+        is_optional = cause.severity != SEVERITY_CRITICAL and not is_needed
+        return _Problem([sentence, promise(server=name)], cause, is_optional)
     if _may_have_last_writes(cause.instance, facts):
         return _Problem([sentence, Sentence.KEEP_DATA(server=name)], cause)
     return _Problem([sentence], cause)
@@ -377,16 +396,28 @@ def _waits(facts: ClusterFacts) -> Iterator[_Problem]:
         if wait.blocker is BlockerKind.ANTI_FLAPPING:
             yield _Problem([Sentence.EVIDENCE(evidence=wait.reason)], wait)
         elif not (facts.is_replaced(str(wait.instance)) and facts.down(str(wait.instance))):
-            yield _Problem([Sentence.WAITING(reason=wait.reason)], wait)
+            yield _Problem(_failed_attempt(wait, facts) or [Sentence.WAITING(reason=wait.reason)], wait)
+
+
+def _failed_attempt(wait: BlockedFinding, facts: ClusterFacts) -> list[str]:
+    """Return the sentences for a back-off whose error is known; none for any other wait."""
+    last = next((recovery for recovery in reversed(facts.history) if recovery.failed == wait.instance), None)
+    if wait.blocker is not BlockerKind.LAST_ATTEMPT_FAILED or wait.until_time is None or last is None or not last.error:
+        return []
+    failure = Sentence.FAILED(procedure=_name_of(last), server=facts.name(last.failed), error=last.error)
+    return [failure, Sentence.NEXT_ATTEMPT(time=moment(wait.until_time))]
 
 
 def _running(facts: ClusterFacts) -> Iterator[_Problem]:
-    if (running := facts.running) is None:
-        return
-    kind = running.kind
-    name = kind.value if kind.attaches or kind is RecoveryKind.SWITCHOVER else "recovery"
-    name = "failover" if kind.begins_with_freeze else "change" if running.change else name
-    yield _Problem([Sentence.RUNNING(procedure=name, server=facts.name(running.failed))], running)
+    if (running := facts.running) is not None:
+        yield _Problem([Sentence.RUNNING(procedure=_name_of(running), server=facts.name(running.failed))], running)
+
+
+def _name_of(recovery: Recovery) -> str:
+    kind = recovery.kind
+    if kind.begins_with_freeze:
+        return "failover"
+    return "reconfiguration" if kind.reconciles else _PROCEDURES.get(kind, "recovery")
 
 
 def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:

@@ -491,7 +491,7 @@ def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primar
 ) -> None:
     told = [each for each in notices(*instances) if each.kind is A.REPLICA_STRANDED]
     assert {each.instance.host: each.seen.removeprefix("it replicates from ") for each in told} == {
-        host: f"{words}: its data is out of date, even if it reports no lag" for host, words in stranded.items()
+        host: f"{words}, so its data is out of date, even if it reports no lag" for host, words in stranded.items()
     }
 
 

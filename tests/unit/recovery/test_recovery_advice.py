@@ -90,6 +90,13 @@ def test_authors_are_named_after_findings() -> None:
     assert AUTHORS.keys() - codes == {"no-evidence"}
 
 
+def test_switchover_is_advised_only_if_its_dry_run_passes() -> None:
+    servers = UP, *(replica(name, io_state=ThreadState.ON, lag=timedelta()) for name in "ab")
+    manual = by_hand("check its disks")
+    assert steps(advice("grey-failure", *servers, about="p", manual=manual)) == ["switchover p --choose"]
+    assert advice("grey-failure", *servers, about="p", manual=manual, promotion_ignore_hosts=(".",)) == manual
+
+
 def test_advice_survives_its_message() -> None:
     value = (
         Advice.of(Upgrade(A.key, "8.4"), RunSql(A.key, ("DO 1",)), advised.adopt(A.key), WaitUntil("it ends", NOW))

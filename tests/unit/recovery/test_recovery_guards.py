@@ -155,10 +155,12 @@ def test_single_writer(server: Instance, facts: dict[str, Any], expected: object
     writers = [writer for writer in possible_writers(situation(server, **facts), A) if writer.instance == server.key]
     assert [writer.waiver for writer in writers] == ([] if expected is NO_WRITER else [expected])
     assert (
-        (f"could accept writes: {server.key}" in why_second_writer(writers))
+        (f"could accept writes, because {server.key}" in why_second_writer(writers))
         == bool(why_second_writer(writers))
         == (expected is FORBIDS)
     )
+    assert ("make that server read-only" in why_second_writer(writers)) == (expected is FORBIDS)
+    assert "make that server" not in why_second_writer(writers, automatic=True)
 
 
 @pytest.mark.parametrize(

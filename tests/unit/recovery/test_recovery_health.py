@@ -38,6 +38,7 @@ from tests.support.recovery.topologies import (
     NOW,
     READ,
     SEMI_SYNC,
+    UNREADABLE,
     P,
     key,
     primary,
@@ -158,6 +159,16 @@ async def test_changed_cluster_is_not_ready_while_its_rehearsal_waits_for_a_fail
     assert await scene.verdict() == pb.VERDICT_PENDING
     assert not scene.monitor.clusters[CLUSTER].HasField("rehearsal")
     assert await scene.verdict(after_s=3) == pb.VERDICT_HEALTHY
+
+
+async def test_rehearsal_stands_through_the_failed_probes_of_a_replica() -> None:
+    scene, down = Scene(), replica("b", reading=UNREADABLE)
+    scene.state.change_topology(2, [down], (), (), ())
+    await scene.verdict()
+    scene.node.find(replace(FINDING, cluster_id="other", instance=key("other"), detect_time=scene.now))
+    scene.state.change_topology(3, [down], (), (), ())
+    await scene.verdict()
+    assert scene.monitor.clusters[CLUSTER].rehearsal.successor == "a:3306"
 
 
 async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy() -> None:

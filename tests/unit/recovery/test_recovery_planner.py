@@ -141,7 +141,7 @@ def test_data_centre_example_without_preferred_replica() -> None:
 
 
 LOST = [
-    pytest.param({"reading": UNREADABLE}, "it does not respond: timed out", id="unreachable"),
+    pytest.param({"reading": UNREADABLE}, "it does not respond (timed out)", id="unreachable"),
     pytest.param({"server_id": replica("a").server_id}, "the same server ID", id="server id"),
     pytest.param({"binlog_format": "STATEMENT"}, "STATEMENT does not allow ROW", id="format"),
     pytest.param({"gtid_positioning": False}, "does not use GTID auto-positioning", id="no gtid"),

@@ -113,8 +113,8 @@ def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: s
     else:
         advice = NO_ADVICE if answers else Advice.of(StartServer(former, with_data=True))
     verb = "has" if answers and not export else "had"
-    description = f"it {verb} {lost.count()} transactions that {present.key} lacks, and clients may rely on them"
-    return Seen(former, f"{description}: {_shown(text)}", advice, text)
+    description = f"it {verb} {_counted(lost)} that {present.key} lacks, and on which clients may rely"
+    return Seen(former, f"{description} ({_shown(text)})", advice, text)
 
 
 def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
@@ -128,9 +128,9 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
         if setback is None or (setback.of_replica and not setback.reused):
             continue
         text = "its position went backwards, as after a restore"
-        text += f": it lost {_shown(setback.gtid_set)}" if setback.gtid_set else ""
+        text += f" (it lost {_shown(setback.gtid_set)})" if setback.gtid_set else ""
         may_differ = setback.reused or not setback.gtid_set
-        text += "; replicas may have other rows at the same position" if may_differ else ""
+        text += ", and replicas may have other rows at the same position" if may_differ else ""
         compare = by_hand("do not just start replication: compare the data, and back up the servers that differ")
         yield Seen(server.key, text, compare if may_differ else NO_ADVICE, setback.gtid_set)
 
@@ -178,7 +178,7 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
             advice = reset.when(f"those under server id {instance.server_id} in its binary log have changed no data")
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", advice)
         elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_setback(instance, view):
-            text = "it has the role `diverged`: its rows may differ from those of the primary, whatever its GTIDs are"
+            text = "it has diverged, so it may have other rows than the primary, whatever its GTIDs are"
             yield Seen(instance.key, text)
 
 

@@ -143,8 +143,8 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
         return why_commits_wait(first.key, first.commit_wait)
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
-    if first.sources and not all(view.sources.values()):
-        return f"the primary {first.key} replicates from {first.sources[0]}", NO_ADVICE
+    if first.sources and (first.role is Role.PRIMARY or not all(view.sources.values())):
+        return f"the primary {first.key} is configured as a replica of {first.sources[0]}", NO_ADVICE
     if first.sources:
         return f"every server of the cluster is a replica, also {first.key}", NO_ADVICE
     if first.setback is not None:
@@ -317,7 +317,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
             advice = by_hand("restore its semi-synchronous settings")
-        description = f"{required} of the replicas of {primary.key} should acknowledge each commit, but {cause}"
+        replicas = "a replica" if required == 1 else f"{required} replicas"
+        description = f"{replicas} should acknowledge each commit on {primary.key}, but {cause}"
         yield Seen(primary.key, description, advice)
 
 
@@ -422,7 +423,9 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     else:
         why, advice = f"receives nothing from the primary {primary.key}", by_hand(f"repair replication at {end}")
     through = "" if end in view.sources[replica.key] else f" through {view.sources[replica.key][0]}"
-    description = f"it replicates from {end}{through}, which {why}: its data is out of date, even if it reports no lag"
+    description = (
+        f"it replicates from {end}{through}, which {why}, so its data is out of date, even if it reports no lag"
+    )
     return Seen(replica.key, description, advice)
 
 

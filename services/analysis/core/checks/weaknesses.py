@@ -24,7 +24,7 @@ def several_writable(view: ClusterView) -> Iterator[Seen]:
             and instance.sources
             and not instance.co_primary
         ):
-            description = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
+            description = "it is a replica and not read-only, so a client can write to it by mistake"
             yield Seen(instance.key, description)
 
 

@@ -98,8 +98,10 @@ def _of_finding(problem: Problem, server: Instance, known: DecisionInput) -> Adv
     """Return the advice for a problem without an author of its own: its recovery, if it has one."""
     if problem.manual:
         return problem.manual
-    recover = Advice.of(advised.recover(server.key).that("starts it now"))
-    return Advice.of(WaitUntil("primacy has started its recovery")) | rehearsed.allowed(known, server.key, recover)
+    advice, recover = Advice.of(WaitUntil("primacy has started its recovery")), advised.recover(server.key)
+    for finding in (finding for finding in known.findings if finding.instance == server.key):
+        advice |= rehearsed.recovery(known, finding, recover.that("starts it now"))
+    return advice
 
 
 def _cluster_name(known: DecisionInput) -> str:
@@ -178,8 +180,7 @@ def _of_missing_evidence(problem: Problem, server: Instance, known: DecisionInpu
 def _of_grey_failure(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
     if not _is_primary(server, known):
         return problem.manual
-    switchover = Advice.of(advised.switchover(server.key).that("replaces it while it still responds"))
-    return rehearsed.allowed(known, server.key, switchover) | problem.manual
+    return rehearsed.switchover(known, server.key) | problem.manual
 
 
 def _of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:

@@ -20,9 +20,9 @@ from services.recovery.core.cluster.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.shared.advice.advice import Advice, ByHand, StartServer, WaitUntil, by_hand
-from services.shared.registry.items import Scope, moment
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
 
 RELEASE_OF_BRAKE: Final = by_hand("check them").then(advised.acknowledge_all().that("ends the pause"))
@@ -179,38 +179,24 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
     if member is None or until is None or context.now >= until:
         return None
-    attempts = (record for record in context.records if record.recovery.failed == finding.instance)
-    last = max(
-        (record for record in attempts if record.recovery.kind is member.failed_kind and not record.open),
-        key=lambda record: record.log_index,
-        default=None,
-    )
     outcome, acknowledge = "the last attempt did not succeed", advised.acknowledge(finding.instance)
-    if last is not None:  # The journal only explains the pause, and may have evicted that recovery.
-        named = last.recovery.recovery_id
-        acknowledge = advised.acknowledge(named)
-        outcome = f"recovery {named} {last.recovery.state.value}: {last.recovery.error or 'it has not lasted'}"
+    if (last := last_attempt(finding, context)) is not None:
+        acknowledge = advised.acknowledge(last.recovery_id)
+        outcome = f"recovery {last.recovery_id} {last.state.value} ({last.error or 'it has not lasted'})"
     if until == UNTIL_ACKNOWLEDGED:
         return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, Advice.of(acknowledge.that("allows the next attempt")))
-    attempt = WaitUntil("that attempt", until)
-    cure = by_hand("remove the cause").then(attempt)
-    if last is not None and _lacked_required_fence(last.recovery, context):
-        cure = Advice.of(StartServer(finding.instance, with_data=True)) | _without_fence(finding, context).then(attempt)
+    cure = by_hand("remove the cause").then(WaitUntil("the next attempt", until))
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
-        f"{outcome}; the next attempt is at {moment(until)} ({member.failures} failed in a row)",
+        f"{outcome}, and the next attempt is at {moment(until)} ({member.failures} failed in a row)",
         cure | Advice.of(acknowledge.that("allows it now")),
         until,
     )
 
 
-def _lacked_required_fence(failover: Recovery, context: GateContext) -> bool:
-    fence = failover.last_step(StepKind.FENCE, failover.failed)
-    has_failed = fence is not None and fence.state is not StepState.DONE
-    return failover.kind.counts_as_promotion and context.policy.fence_required and has_failed
-
-
-def _without_fence(finding: Finding, context: GateContext) -> Advice:
-    name = context.cluster.snapshot.scope_argument(finding.cluster_id)
-    request = advised.set_policy(Scope(finding.cluster_id), name, fence_required=False)
-    return Advice.of(ByHand(f"make sure that {finding.instance} takes no writes"), request)
+def last_attempt(finding: Finding, context: GateContext) -> Recovery | None:
+    """Return the last recovery for a finding that has ended. It only explains a back-off, and may have been evicted."""
+    ended = (record for record in context.records if not record.open and record.recovery.failed == finding.instance)
+    attempts = (record for record in ended if record.recovery.kind is finding.recovery)
+    last = max(attempts, key=lambda record: record.log_index, default=None)
+    return None if last is None else last.recovery

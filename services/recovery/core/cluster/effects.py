@@ -106,7 +106,7 @@ def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Actio
 
 def _loss(known: DecisionInput) -> str:
     lost = evidence.lost_in_restart(known)
-    return f"it has lost transactions in a restart: {lost}" if lost else "it has lost transactions"
+    return f"{known.primary.key} has lost transactions" + (f" in a restart ({lost})" if lost else "")
 
 
 def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:

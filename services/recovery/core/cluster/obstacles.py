@@ -63,7 +63,10 @@ def obstacle_of(action: Action, known: DecisionInput) -> Obstacle | None:
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
     """Return the first closed gate of a call, apart from the one with this name."""
     gates = [gate for gate in gates_of(action) if gate.name != despite]
-    return first_blocker(action.finding, known.gate_context(action.finding), gates)
+    blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
+    if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
+        return blocked
+    return replace(blocked, advice=remedies.of_failed_attempt(known, action, blocked))
 
 
 def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:

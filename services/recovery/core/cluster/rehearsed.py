@@ -129,6 +129,20 @@ def failover(known: DecisionInput, primary: InstanceKey) -> Advice:
     return allowed(known, primary, Advice.of(advised.failover(primary).that("promotes a replica", gives_up=loss)))
 
 
+def recovery(known: DecisionInput, finding: Finding, request: Request) -> Advice:
+    """Return the request that starts the recovery of a finding; nothing if it would be refused."""
+    if finding.recovery is None or known.rehearse(finding.recovery, finding.instance).successor is None:
+        return NO_ADVICE
+    return allowed(known, finding.instance, Advice.of(request))
+
+
+def switchover(known: DecisionInput, primary: InstanceKey) -> Advice:
+    """Return a switchover to the best replica; nothing if it would be refused."""
+    if known.rehearse(RecoveryKind.SWITCHOVER, primary).successor is None:
+        return NO_ADVICE
+    return allowed(known, primary, Advice.of(advised.switchover(primary).that("replaces it while it still responds")))
+
+
 def adoption(known: DecisionInput, member: Member) -> Advice:
     """Return how a member becomes or stays the primary; nothing if that would be refused even without its channel."""
     server = member.instance

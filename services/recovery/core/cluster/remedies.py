@@ -9,13 +9,24 @@ from operator import or_
 from services.recovery.core.cluster import rehearsed
 from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
+from services.recovery.core.cluster.earlier_recoveries import last_attempt
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.registry_gates import Closed
+from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model import advised
-from services.recovery.core.model.finding import BlockerKind
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
-from services.recovery.core.model.step import RecoveryKind
-from services.shared.advice.advice import NO_ADVICE, Advice, AdviceStep, ByHand, StartServer, by_hand
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    AdviceStep,
+    ByHand,
+    FreeDisk,
+    StartServer,
+    WaitUntil,
+    by_hand,
+)
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
 from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.key import InstanceKey
@@ -29,8 +40,8 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
         if primary.reading is not None or len(silent) < len(contenders):
             without_it = rehearsed.forgetting(silent[0].key)
         else:
-            failover = advised.failover(primary.key).that("promotes another replica", gives_up="what no replica has")
-            without_it = Advice.of(failover, when="it is permanently gone")
+            failover = rehearsed.failover(known, primary.key).when("it is permanently gone")
+            without_it = failover or rehearsed.forgetting(silent[0].key)
         start = Advice.of(StartServer(silent[0].key, with_data=True))
         return f"{silent[0].key} may have been promoted, and does not respond", start | without_it
 
@@ -83,7 +94,8 @@ def _most_complete(members: Sequence[Member]) -> list[Member]:
 
 def of_missing_replica(known: DecisionInput, candidates: Sequence[Member]) -> tuple[str, Advice]:
     primary, adoption = known.primary.key, rehearsed.adoption(known, _most_complete(candidates)[0])
-    reason = f"{primary} has failed, and no replica with all its data responds"
+    failure = "has lost transactions in a restart" if known.primary.has_restarted else "has failed"
+    reason = f"{primary} {failure}, and no replica with all its data responds"
     return reason, _start_with_data(primary) | adoption.when("they are permanently gone")
 
 
@@ -136,18 +148,48 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[Advic
         values["fence_required"] = False
     if not values:
         return []
-    check = [ByHand(f"make sure that {failed} takes no writes")] if "fence_required" in values else []
+    check = [_fence_by_hand(failed)] if "fence_required" in values else []
     return [*check, rehearsed.policy_change(known, **values).that(gives_up="what no replica has")]
+
+
+def _fence_by_hand(server: InstanceKey) -> ByHand:
+    return ByHand(f"make sure that {server} takes no writes")
+
+
+def _revival(known: DecisionInput, primary: InstanceKey) -> Advice:
+    """Return how a failed primary returns to service."""
+    server = instance_of(known.cluster.snapshot, primary)
+    is_stalled = server.stalled and server.reading.last_check_valid
+    return Advice.of(FreeDisk(primary) if is_stalled else StartServer(primary, with_data=True))
+
+
+def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
+    """Return the advice during a back-off, with the cure for the step that has failed if one is known."""
+    attempt = last_attempt(action.finding, known.gate_context(action.finding))
+    if attempt is None or blocked.until_time is None or not attempt.kind.counts_as_promotion:
+        return blocked.advice
+    fence = attempt.last_step(StepKind.FENCE, attempt.failed)
+    if fence is None or fence.state is StepState.DONE or not known.cluster.policy.fence_required:
+        return blocked.advice
+    unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
+    _, *alternatives = blocked.advice.options
+    cures = _revival(known, action.server) | unfenced.then(WaitUntil("the next attempt", blocked.until_time))
+    return cures | Advice(tuple(alternatives))
 
 
 def _of_loss(known: DecisionInput, action: Action) -> Advice:
     """Return how an operator avoids or accepts the loss for which a failover is refused."""
-    start = Advice.of(StartServer(action.server, with_data=True))
+    start = _revival(known, action.server)
     if acceptance := _acceptance_of_loss(known, action.server):
         return start | Advice.of(*acceptance)
-    request = advised.recover(action.server) if action.is_reported else advised.failover(action.server)
+    recover = advised.recover(action.server).that(gives_up="what no replica has")
+    forced = (
+        rehearsed.recovery(known, action.finding, recover)
+        if action.is_reported
+        else rehearsed.failover(known, action.server)
+    )
     replicas = NO_ADVICE if action.row is Row.OTHER_SERVER else by_hand("start its silent replicas")
-    return start | replicas | Advice.of(request.that(gives_up="what no replica has"))
+    return start | replicas | forced
 
 
 def _demotion(server: InstanceKey) -> Advice:
@@ -180,13 +222,13 @@ def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
 
 def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
-    reason = plan.refusal_reason
+    reason = why_refused(plan)
     if action.row is Row.ADOPT and action.target is not None:
         successor = known.cluster.member_at(action.target)
         advice = (rehearsed.adoption(known, successor) if successor else NO_ADVICE) | _demotion(action.target)
-        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", advice)
-    if any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
-        reason = reason if action.is_reported else f"{action.finding.description}; {reason}"
+        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
+    if _why_loss_refused(plan):
+        reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
     if advice := _of_standby(known, action, plan):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
@@ -201,10 +243,36 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(known, action.server))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(known, action))
-    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, of_no_candidate(action.server))
+    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_no_candidate(action.server))
 
 
-def of_no_candidate(primary: InstanceKey) -> Advice:
+def why_refused(plan: Plan) -> str:
+    """Return the cause of a refusal for a blocker or a condition, which has its own advice and names no candidate."""
+    if _has_only_standbys(plan):
+        return "only a standby is left, which is promoted only by request"
+    return _why_loss_refused(plan) or plan.refusal_reason
+
+
+def _why_loss_refused(plan: Plan) -> str:
+    return next((candidate.reason for candidate in plan.candidates if candidate.refusal is Refusal.LOSS), "")
+
+
+def _has_only_standbys(plan: Plan) -> bool:
+    return {candidate.refusal for candidate in plan.candidates} == {Refusal.STANDBY}
+
+
+def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
+    """Return the advice for a failover that would be refused, while the primary still works."""
+    if _has_only_standbys(plan):
+        return by_hand("start or add a replica outside the standby")
+    if not _why_loss_refused(plan):
+        return _of_no_candidate(situation.failed)
+    if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
+        return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
+    return by_hand("set a strict durability, or relax the loss rule")
+
+
+def _of_no_candidate(primary: InstanceKey) -> Advice:
     return by_hand(
         f"repair or add a replica, or change the policy;"
         f" `primacy failover {primary} --if-failed --plan` shows each replica"

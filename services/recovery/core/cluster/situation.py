@@ -112,7 +112,7 @@ def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
 def silence(instance: Instance) -> str:
     """Return that an instance does not respond, with the reason; empty if it does."""
     reading = instance.reading
-    return "" if reading.last_check_valid else f"does not respond: {reading.error or 'its last probe failed'}"
+    return "" if reading.last_check_valid else f"does not respond ({reading.error or 'its last probe failed'})"
 
 
 _WAS_DEAD: Final = "it was dead when this recovery began"

@@ -310,7 +310,7 @@ class RecoveryMachine:
         if not self._establishes_primary(step) or self.run.was_promoted(server):
             return None
         writers = possible_writers(situation, besides=server.key)
-        if problem := why_never_writable(server) or why_second_writer(writers):
+        if problem := why_never_writable(server) or why_second_writer(writers, automatic=situation.automatic):
             return GuardResult.of(step, PlanRefusal.PRIMARY_NOT_UNIQUE, problem)
         # A primary that never stopped writing seems to lack what its replicas have received since it was read.
         promotes = command_class(step).promotes

@@ -467,13 +467,19 @@ def _no_candidate(situation: Situation, choice: Choice) -> Plan:
         if candidate.refusal is not None and candidate.refusal.is_veto:
             reason = f"{candidate.instance} would be promoted, but {candidate.reason}"
             return refused(situation, candidates, PlanRefusal.VETO, reason)
-    reasons = (
-        "; ".join(f"{candidate.instance}: {candidate.reason}" for candidate in candidates) or "it has no known replica"
-    )
     hints = _hint_at_refused(situation, candidates) + _hint_at_descendants(situation)
     hints += _hint_at_standby(situation, candidates)
-    reason = f"no replica may be promoted ({reasons}){hints}"
+    reason = _why_none(situation.failed, candidates) + hints
     return refused(situation, candidates, PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
+
+
+def _why_none(failed: InstanceKey, candidates: Sequence[PromotionCandidate]) -> str:
+    """Return why no replica may be promoted; replicas with the same reason are named together."""
+    names: dict[str, list[str]] = {}
+    for candidate in candidates:
+        names.setdefault(candidate.reason, []).append(str(candidate.instance))
+    reasons = "; ".join(f"{' and '.join(replicas)}: {reason}" for reason, replicas in names.items())
+    return f"no replica may be promoted ({reasons})" if candidates else f"{failed} has no replica"
 
 
 def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:

@@ -136,10 +136,9 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     possible, read = _acknowledgers(situation, holdings)
     needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, len(possible)) - len(read)
     if absent >= needed:
-        return unknown, (
-            f"the primary waited for {needed} replicas, and {absent} that may have acknowledged its commits "
-            "could not be read, have restarted since, or are unknown"
-        )
+        replicas = "a replica" if absent == 1 else f"{absent} replicas"
+        verb = "is" if absent == 1 else "are"
+        return unknown, f"{replicas} that may have acknowledged commits {verb} down, just restarted or unknown"
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
     until, has_ended = seen_time + min(timeout, _LONGEST), situation.primary_has_ended
     # The process that has ended during a fence may already have been its next one.
@@ -283,7 +282,7 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
     if seen is None:
         return failed.reading.error if is_absent(failed) else "the failed primary was never read"
     if not semi_sync.source_enabled:
-        return f"replication is asynchronous: commits after {seen:%H:%M:%S.%f} UTC may be lost"
+        return f"replication is asynchronous, so commits after {seen:%H:%M:%S.%f} UTC may be lost"
     if semi_sync.source_status is None:
         return "whether the primary waited for replicas is not known"
     if not semi_sync.source_status:
@@ -293,7 +292,7 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
     if semi_sync.waits_without_replicas is False:
         return "the primary acknowledged commits at once when too few replicas were connected (wait_no_replica = OFF)"
     if semi_sync.timeout is None or now - seen >= semi_sync.timeout:
-        return "since it was last seen the primary may have fallen back to asynchronous replication (its timeout)"
+        return "since it was last seen, the primary may have fallen back to asynchronous replication at its timeout"
     return ""
 
 

@@ -237,7 +237,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
     if not holders or situation.now >= until:
         return ""
     return (
-        f"it lacks {loss.gtid_set}, which {', '.join(holders)} may have: the failover waits for a response until"
+        f"{candidate.key} lacks {loss.gtid_set}, which {', '.join(holders)} may have, so the failover waits until"
         f" {until:%H:%M:%S} UTC (replica_wait); `primacy failover {situation.failed} --if-failed` accepts the loss now"
     )
 

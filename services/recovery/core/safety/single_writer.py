@@ -61,14 +61,15 @@ def possible_writers(situation: Situation, besides: InstanceKey | None) -> list[
     ]
 
 
-def why_second_writer(writers: Iterable[Writer]) -> str:
-    """Return why these servers forbid writes on another one, with the remedy; empty if they do not."""
+def why_second_writer(writers: Iterable[Writer], *, automatic: bool = False) -> str:
+    """Return why these servers forbid writes on another one; empty if they do not.
+
+    Args:
+        automatic: The remedy is left out, because a blocker has its own advice.
+    """
     rivals = "; ".join(str(writer) for writer in writers if writer.waiver is None)
-    return (
-        rivals
-        and f"two servers could accept writes: {rivals};"
-        " make that server read-only, or stop it and run `primacy failover`"
-    )
+    remedy = "" if automatic else "; make that server read-only, or stop it and run `primacy failover`"
+    return rivals and f"two servers could accept writes, because {rivals}{remedy}"
 
 
 def why_never_writable(server: Instance) -> str:
