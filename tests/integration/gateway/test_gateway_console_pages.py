@@ -323,7 +323,8 @@ async def test_advised_requests_are_buttons_and_names_lack_their_common_domain(p
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".card.good b")).to_have_text(["shop-1:3306", "shop-2:3306", "shop-3:3306"])
         requests = _advised(fleet[0].cluster_id)
-        node.find(fleet[0], "it is dead", Advice.of(*requests, advised.split(_REPLICA)))
+        node.find(fleet[0], "no server follows shop-1.prod.example.net.", Advice.of(*requests, advised.split(_REPLICA)))
+        await expect(page.locator(".problems h2")).to_have_text("No server follows shop-1.")
         await expect(page.locator(".problems code")).to_have_count(len(requests) + 1)
         await expect(page.locator(".problems button")).to_have_count(len(requests))
         for request in requests:

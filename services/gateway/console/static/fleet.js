@@ -16,6 +16,8 @@ export const fleet = {
 const members = new Map();
 const summaries = new Map();
 const domains = new Map();
+/** The cluster of a server on each host: a story names servers without their ports. */
+const clusterOfHost = new Map();
 let sorted = null;
 
 const kind = (name) => {
@@ -55,6 +57,7 @@ function reset() {
   fleet.values.clear();
   members.clear();
   domains.clear();
+  clusterOfHost.clear();
   fleet.starting = null;
 }
 
@@ -69,6 +72,7 @@ function put(name, key, value) {
     if (value) {
       if (!members.has(value.cluster)) members.set(value.cluster, new Set());
       members.get(value.cluster).add(key);
+      clusterOfHost.set(hostOf(key), value.cluster);
     }
   }
   if (['cluster', 'primary', 'health'].includes(name)) summaries.delete(key);
@@ -88,10 +92,12 @@ export function clusterId(name) {
   return all('cluster').find(([, cluster]) => cluster.alias === name)?.[0] ?? get('server', name)?.cluster;
 }
 
+const hostOf = (endpoint) => endpoint.replace(/:\d+$/, '');
+
 /** Return the domain that all host names of a cluster end with, such as `.example.net`; addresses have none. */
 function commonDomain(id) {
   if (!domains.has(id)) {
-    const hosts = serversOf(id).map((name) => name.replace(/:\d+$/, '')).filter((host) => /\.[a-z][\w-]*$/i.test(host));
+    const hosts = serversOf(id).map(hostOf).filter((host) => /\.[a-z][\w-]*$/i.test(host));
     const labels = hosts[0]?.split('.') ?? [];
     const suffixes = labels.slice(1).map((_, index) => `.${labels.slice(index + 1).join('.')}`);
     domains.set(id, suffixes.find((suffix) => hosts.every((host) => host.endsWith(suffix))) ?? '');
@@ -99,9 +105,12 @@ function commonDomain(id) {
   return domains.get(id);
 }
 
-/** Return a text whose endpoints lack the common domain of their cluster. */
+/** Return a text whose endpoints and hosts lack the common domain of their cluster. */
 export const shorten = (text) =>
-  text?.replace(/[\w.-]{1,255}:\d+/g, (name) => name.replace(`${commonDomain(get('server', name)?.cluster)}:`, ':'));
+  text?.replace(/([\w.-]{0,254}\w)(:\d+)?/g, (name, host, port = '') => {
+    const domain = commonDomain(port ? get('server', name)?.cluster : clusterOfHost.get(host));
+    return domain && host.endsWith(domain) ? host.slice(0, -domain.length) + port : name;
+  });
 
 export const isReplica = (server) => Boolean(server?.sources?.length);
 
@@ -206,9 +215,13 @@ const KINDS = {
   dead_group_member: 'Replicas moved from a dead group member',
   reconcile: 'Durability settings applied',
   standby: 'Standby rearranged',
+  upstream: 'Upstreams adjusted',
   reconnect: 'Replicas reconnected',
   topology_change: 'Topology change',
 };
+
+/** Their second server is only the primary or the source, so an arrow would suggest a move. */
+const WITHOUT_MOVE = ['former_primary', 'stopped_replica', 'upstream'];
 
 export const capitalised = (text = '') => text.charAt(0).toUpperCase() + text.slice(1);
 
@@ -224,6 +237,6 @@ export const isRoutine = ({ kind, state, by }) => kind === 'reconcile' && state 
 export function sentence(recovery) {
   const { failed, successor, source } = recovery;
   const to = successor ?? source;
-  if (!to || to === failed) return `${kindWords(recovery)}: ${shorten(failed)}`;
+  if (!to || to === failed || WITHOUT_MOVE.includes(recovery.kind)) return `${kindWords(recovery)}: ${shorten(failed)}`;
   return `${kindWords(recovery)}: ${shorten(failed)} → ${shorten(to)}`;
 }
