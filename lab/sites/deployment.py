@@ -270,7 +270,7 @@ class Sites:
     async def _start_proxies(self) -> None:
         tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
         # The state file is relative to the directory of each proxy.
-        configuration = await self.require(f"router haproxy {CLUSTER} {tls} --state-file routes")
+        configuration = await self.require(f"router haproxy {CLUSTER} {tls} --state-file routes --user=")
         (self._etc / "haproxy.cfg").write_text(configuration)
         (self._etc / "primacy.lua").write_text(await self.require("router haproxy-script"))
         for proxy in self.proxies:
