@@ -11,6 +11,7 @@ import pytest
 
 from lab.nodes.command_line import primacy
 from lab.nodes.forked import REPOSITORY
+from services.ctl.commands.findings import Analyzed
 
 SNAPSHOTS = REPOSITORY / "tests" / "testdata" / "snapshots"
 
@@ -24,6 +25,7 @@ async def test_a_file_is_judged_one_line_a_finding() -> None:
         ("db0:3306", "DeadMasterAndSomeReplicas", True),
         ("db2:3306", "FirstTierReplicaFailingToConnectToMaster", False),
     ]
+    assert lines[0].keys() == Analyzed.__annotations__.keys() - {"advice", "remedy"}
 
 
 @pytest.mark.quick

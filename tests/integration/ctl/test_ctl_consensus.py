@@ -11,6 +11,7 @@ import grpc
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.consensus_group import Group, consensus_group
+from services.ctl.commands.consensus import NewGroup, Store
 
 
 async def node_command(group: Group, *arguments: str) -> Done:
@@ -72,12 +73,14 @@ async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path:
 
         looked = await primacy("node", "inspect", *store, "--output", "json")
         assert json.loads(looked.out)["member_id"] == survivor.member_id
+        assert json.loads(looked.out).keys() == Store.__annotations__.keys()
         refused = await primacy("node", "force-new-group", *store)
         assert refused.code == 1
         assert "nothing was changed" in refused.err
         done = await primacy("node", "force-new-group", *store, "--i-accept-loss", "--output", "json")
         assert done.code == 0
         assert json.loads(done.out)["group_id"] != json.loads(done.out)["former_group_id"]
+        assert json.loads(done.out).keys() == NewGroup.__annotations__.keys()
 
         survivor.start()
         assert await group.leader(among=(survivor,)) is survivor

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from dataclasses import fields
 
 from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
+from services.ctl.commands.export import Export
 from services.ctl.output import json_line
+from services.recovery.export import files
 
 GOLDEN_PRIMARY = (
     '{"cluster_id": "c", "alias": "", "endpoint": "p:3306", "server_uuid": "", '
@@ -62,3 +65,7 @@ def test_no_character_that_a_terminal_obeys_is_written() -> None:
     assert line.isprintable()
     assert "b\u00fccher" in line
     assert json.loads(line) == {"alias": text}
+
+
+def test_documented_shape_of_an_export_has_the_fields_of_its_summary() -> None:
+    assert {field.name for field in fields(files.Export)} - {"path"} == Export.__annotations__.keys() - {"directory"}
