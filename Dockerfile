@@ -6,6 +6,7 @@ WORKDIR /src
 RUN python -m venv /opt/uv && /opt/uv/bin/pip install --no-cache-dir --quiet uv==0.13.8
 COPY pyproject.toml uv.lock README.md LICENSE ./
 COPY protos protos
+COPY clients/python clients/python
 ENV UV_PROJECT_ENVIRONMENT=/opt/primacy UV_PYTHON_DOWNLOADS=never UV_LINK_MODE=copy
 RUN /opt/uv/bin/uv sync --quiet --locked --no-dev --no-install-project
 COPY services services

@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants mutant-seeds chaos faults fuzz search release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants mutant-seeds chaos faults fuzz search release-stores release-data release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -49,7 +49,7 @@ HELP := "Try it: demo playground examples" \
   "Search for faults: simulate transcripts faults mutants mutant-seeds search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
   "Measure and draw: bench benchmarks console-picture demo-picture" \
-  "Release: protos packages release-stores release"
+  "Release: protos packages release-data release"
 
 help:
 	@for group in $(HELP); do echo "$${group%%:*}"; for target in $${group#*:}; do \
@@ -70,7 +70,7 @@ python3-venv:
 	@echo "==> installing python3-venv"
 	@apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-venv >/dev/null
 
-$(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hatch_build.py $(shell find protos/primacy -name '*.proto' -o -name '*.py')
+$(VENV)/.complete: $(UV) pyproject.toml uv.lock $(shell find protos clients/python -name '*.proto' -o -name '*.py' -o -name '*.toml')
 	@echo "==> installing the locked packages into $(VENV)"
 	@$(UV) sync --quiet --locked --compile-bytecode
 	@touch $@
@@ -78,8 +78,8 @@ $(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hat
 stores: setup ## Get etcd, Consul, ZooKeeper, HAProxy, Prometheus, carbon, BIND and Chromium for the tests (kept in .cache)
 	@$(PYTHON) -m lab install-stores
 
-protos: setup ## Build the wheel of the contracts with its stubs into dist/
-	@$(UV) build --quiet --wheel --out-dir dist protos && ls dist/*.whl
+protos: setup ## Build the wheel of the Python client, with the stubs of all protos, into dist/
+	@$(UV) build --quiet --wheel --out-dir dist clients/python && ls dist/*.whl
 
 lab: setup ## Get the versions of MySQL and MariaDB that tests run on (kept in .cache)
 	@$(PYTHON) -m lab install
@@ -121,11 +121,11 @@ endef
 $(API_LINTER):
 	$(call go-build,github.com/googleapis/api-linter/v2@v$(API_LINTER_VERSION),github.com/googleapis/api-linter/v2/cmd/api-linter)
 
-breaking: setup ## Refuse contract changes that break clients of the last release
-	@echo "==> buf breaking"
-	@if release=$$(git describe --tags --abbrev=0 --match 'v[0-9]*' 2>/dev/null); then \
-	  git archive "$$release:protos" | $(BIN)/buf breaking protos --against '-#format=tar'; \
-	else echo "no release tag to compare with"; fi
+CONTRACTS := tests/testdata/contracts
+
+breaking: setup ## Refuse changes of the protos that break the clients of a release
+	@for release in $(wildcard $(CONTRACTS)/*.binpb.gz); do echo "==> buf breaking, against $$(basename $$release .binpb.gz)"; \
+	  $(BIN)/buf breaking protos --against $$release || exit; done
 
 test: setup default-lab ## Unit tests, and failovers on MySQL and MariaDB; or all tests in TESTS=path [JOBS=2]
 	@TMPDIR=$(SCRATCH) $(PYTEST) --durations 10 $(or $(TESTS),-m quick)
@@ -240,19 +240,30 @@ test-install: setup default-lab $(NFPM) ## Follow the installation page on four 
 test-helm: setup default-lab ## Run the Helm chart under kubelets through a rolling update and a failover; as root, needs Docker [PYTHON_IMAGE=name]
 	@$(PYTHON) -m tests.install.helm
 
-release-stores: setup default-lab ## Keep the stores of this version as test data for later versions; `make release` does that
+release-stores: setup default-lab
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.support.release_stores
 
-release: setup ## Make a release: make release VERSION=1.0.0 (changelog, commit, tag, packages in dist/)
+# Fails unless the changelog has an open section for the version $(1): the data of a published release never changes.
+require-unreleased = grep -qxF "\#\# $(1) (unreleased)" CHANGELOG.md || { echo "CHANGELOG.md has no section '$(1) (unreleased)'" >&2; exit 1; }
+
+release-data: override VERSION = $(shell $(UV) version --short --frozen)
+release-data: setup default-lab ## Keep the stores and the protos of this version as test data for later versions; `make release` does that
+	@$(call require-unreleased,$(VERSION))
+	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.support.release_stores
+	@mkdir -p $(CONTRACTS) && $(BIN)/buf build protos --exclude-source-info --output $(CONTRACTS)/$(VERSION).binpb.gz
+	@echo "wrote $(CONTRACTS)/$(VERSION).binpb.gz"
+
+release: setup breaking ## Make a release: make release VERSION=1.0.0 (test data, changelog, commit, tag, packages in dist/)
 	@[[ "$(VERSION)" =~ ^[0-9]+\.[0-9]+\.[0-9]+$$ ]] || { echo "VERSION=1.2.3" >&2; exit 2; }
 	@test -z "$$(git status --porcelain)" || { echo "commit your changes first" >&2; exit 1; }
-	@grep -qx '## Unreleased' CHANGELOG.md || { echo "list the changes under '## Unreleased' in CHANGELOG.md first" >&2; exit 1; }
-	@$(UV) version --quiet --frozen $(VERSION) && $(UV) version --quiet --frozen --project protos $(VERSION) && $(UV) lock --quiet
-	@$(MAKE) --no-print-directory release-stores
-	@sed -i "s/^## Unreleased$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
+	@$(call require-unreleased,$(VERSION))
+	@$(UV) version --quiet --frozen $(VERSION) && $(UV) version --quiet --frozen --project clients/python $(VERSION) && $(UV) lock --quiet
+	@sed -i "s/^version: .*/version: $(VERSION)/" deploy/helm/Chart.yaml
+	@$(MAKE) --no-print-directory release-data
+	@sed -i "s/^## $(VERSION) (unreleased)$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
 	@git add --all && git commit --quiet --message "Release $(VERSION)" && git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)"
 	@rm -rf dist && $(MAKE) --silent packages
 	@echo "tagged v$(VERSION); the packages are in dist/. Then: git push --follow-tags"
 
 clean: ## Remove what was made here; .cache keeps the downloaded servers
-	rm -rf $(VENV) $(TOOLS) build dist protos/python .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) $(TOOLS) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

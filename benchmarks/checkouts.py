@@ -54,7 +54,7 @@ def checkout_of(revision: str) -> Path:
             Path(sys.executable).resolve(),
         )
         subprocess.run(sync, cwd=directory, env={**os.environ, "UV_PROJECT_ENVIRONMENT": ".venv"}, check=True)
-        subprocess.run((sys.executable, "-m", "compileall", "-q", "services", "protos"), cwd=directory, check=True)
+        subprocess.run((sys.executable, "-m", "compileall", "-q", "services"), cwd=directory, check=True)
         (directory / ".venv/.complete").touch()
     return directory
 

@@ -128,9 +128,9 @@ async def _install_python(prefix: Path) -> None:
 
 def _build_wheels(directory: Path, version: str) -> Sequence[Path]:
     print("==> building the wheels", flush=True)
-    for project in (".", "protos"):
+    for project in (".", "clients/python"):
         _run(_UV, "build", "--quiet", "--wheel", "--out-dir", directory, project)
-    return [directory / f"{name}-{version}-py3-none-any.whl" for name in ("primacy", "primacy_protos")]
+    return [directory / f"{name}-{version}-py3-none-any.whl" for name in ("primacy", "primacy_client")]
 
 
 def _install(prefix: Path, *requirements: str | Path) -> None:

@@ -77,13 +77,6 @@ def test_no_generated_stub_is_tracked() -> None:
     assert [path for path in tracked() if GENERATED.search(path)] == []
 
 
-def test_generated_stubs_are_ignored() -> None:
-    path = "protos/python/primacy/topology/v1/topology_pb2.py"
-    command = ["git", "-C", str(ROOT), "check-ignore", "--quiet", path]
-    tracked()
-    assert subprocess.run(command, timeout=30, check=False).returncode == 0
-
-
 def texts(path: Path) -> Iterator[tuple[int, str]]:
     """Yield the string constants of a module that are no docstrings, with their lines; of an f-string the parts."""
     tree = ast.parse(path.read_text(encoding="utf-8"))

@@ -1,4 +1,4 @@
-"""The built wheels: that of the contracts is all that a client needs; that of the product works as declared."""
+"""The built wheels: that of the client is all that an application needs; that of the product works as declared."""
 
 from __future__ import annotations
 
@@ -81,14 +81,12 @@ def find_uv() -> str:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel, built from a copy: the build writes stubs beside the protos."""
+    """The wheel of the client, built from its source distribution, which has to contain the protos."""
     directory = tmp_path_factory.mktemp("wheel")
-    source = directory / "protos"
-    shutil.copytree(ROOT / "protos", source, ignore=shutil.ignore_patterns("python", "dist"))
-    command = [find_uv(), "build", "--quiet", "--wheel", "--python", sys.executable, "--out-dir", f"{directory}"]
-    command.append(f"{source}")
+    command = [find_uv(), "build", "--quiet", "--python", sys.executable, "--out-dir", f"{directory}"]
+    command.append(f"{ROOT / 'clients/python'}")
     subprocess.run(command, check=True, timeout=200)
-    (built,) = directory.glob("primacy_protos-*.whl")
+    (built,) = directory.glob("primacy_client-*.whl")
     return built
 
 
@@ -109,7 +107,7 @@ async def test_the_wheel_has_typed_stubs_of_every_package_and_nothing_else(wheel
         module = f"primacy/{package}/v1/{package}_pb2"
         assert {f"{module}.py", f"{module}.pyi", f"{module}_grpc.py", f"{module}_grpc.pyi"} <= names
         assert f"primacy/{package}/v1/py.typed" in names
-    assert {name.split("/")[0].split("-")[0] for name in names} == {"primacy", "primacy_protos"}
+    assert {name.split("/")[0].split("-")[0] for name in names} == {"primacy", "primacy_client"}
 
 
 async def test_stubs_import_without_the_product(python: Path) -> None:
@@ -151,7 +149,7 @@ async def test_a_client_with_the_wheel_alone_reads_error_details(met: Met) -> No
     assert refused == ("FAILED_PRECONDITION", "NOT_LEADER", met.leader)
 
 
-def install_product(directory: Path, protos: Path, resolution: str) -> Path:
+def install_product(directory: Path, client: Path, resolution: str) -> Path:
     """Return the interpreter of a new environment with both wheels and their dependencies, ignoring the lock file."""
 
     def uv(*arguments: str | Path) -> None:
@@ -164,7 +162,7 @@ def install_product(directory: Path, protos: Path, resolution: str) -> Path:
     # Only what the command line names counts as direct.
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
     options = ("--resolution", resolution, "--only-binary", ":all:", "--compile-bytecode")
-    uv("pip", "install", "--python", interpreter, *options, product, protos, *declared)
+    uv("pip", "install", "--python", interpreter, *options, product, client, *declared)
     return interpreter
 
 

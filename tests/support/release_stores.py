@@ -1,4 +1,4 @@
-"""`make release-stores`: keep the stores of this version in `tests/testdata/stores`, for later versions to read.
+"""`make release-data`: keep the stores of this version in `tests/testdata/stores`, for later versions to read.
 
 A real node takes a real topology through a switchover and a failover. Its API then says what the stores contain.
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import sys
+import tempfile
 from importlib import resources
 from pathlib import Path
 from typing import Any
@@ -12,22 +13,28 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class StubsBuildHook(BuildHookInterface):  # type: ignore[misc]  # hatchling ships no types
-    """Writes the stubs to `python/` (never committed) and includes them under `primacy/`."""
+    """Includes the protos and their stubs under `primacy/`. The stubs exist only in the wheel."""
 
     PLUGIN_NAME = "custom"
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Generate the stubs; `version` is hatchling's build target version and does not matter here."""
         root = Path(self.root)
-        target = root / "python"
-        shutil.rmtree(target, ignore_errors=True)
-        target.mkdir()
-        generate_stubs(root, target)
+        is_sdist = (root / "PKG-INFO").exists()
+        protos = (root if is_sdist else root.parents[1]) / "protos"
+        self._scratch = tempfile.TemporaryDirectory()
+        target = Path(self._scratch.name)
+        shutil.copytree(protos / "primacy", target / "primacy")
+        generate_stubs(protos, target)
         build_data["force_include"][str(target / "primacy")] = "primacy"
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        """Delete the stubs."""
+        self._scratch.cleanup()
 
 
 def generate_stubs(root: Path, target: Path) -> None:
-    """Compile every proto below `root/primacy` into `target`: stubs, and a descriptor set with the comments.
+    """Compile every proto below `root/primacy` into `target/primacy`: stubs, and a descriptor set with the comments.
 
     Raises:
         RuntimeError: protoc refused a file; its message is on standard error.
@@ -42,7 +49,6 @@ def generate_stubs(root: Path, target: Path) -> None:
         for name in ("protoc-gen-mypy", "protoc-gen-mypy_grpc")
     ]
     descriptors = target / "primacy" / "descriptors.binpb"
-    descriptors.parent.mkdir(exist_ok=True)
     status = protoc.main(
         [
             "protoc",
