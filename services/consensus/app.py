@@ -52,7 +52,7 @@ class ConsensusApp:
 
     Attributes:
         outcomes: Number of commands by outcome: committed, refused, not_leader, overloaded, unknown.
-        answered: Callbacks for each completed command: the command, when it was submitted (T1), its outcome.
+        answered: Callbacks for each completed command: the command, its submit time (boot-time clock), its outcome.
         ended: Fires after each completed command; `holders_active` may have changed then.
     """
 

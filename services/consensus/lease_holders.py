@@ -23,7 +23,7 @@ _NEVER: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class Validity:
-    """How long a lease can be relied upon (F3).
+    """How long a lease can be relied upon; it expires unless the leader announces more (F3).
 
     Attributes:
         lease_seq: Increases with every lapse of the leader lease.

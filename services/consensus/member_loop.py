@@ -82,7 +82,7 @@ class MemberLoop(MemberRequests):
             tick_ns: Interval between ticks while there is no leader.
             halt: Called once with an exit code and a message when the member must stop (C4).
             group_id: Returns the identity of the group, for snapshots; empty = not known yet.
-            retention: Limits of the log's length (N1).
+            retention: Limits of the log's length.
             observers: Receive every output before it is carried out.
         """
         super().__init__(core, clock, wall_clock)
@@ -96,7 +96,7 @@ class MemberLoop(MemberRequests):
         self._round_at = self._now
         self.turned: Callable[[int, int, int], None] | None = None
         """Called after each iteration with the times when its first event was queued, when it started and when it
-        ended (T1)."""
+        ended, by the boot-time clock."""
         self.refused_messages: dict[int, int] = {}
         """Number of invalid messages, by the member id of the sender."""
         self._inbox: deque[Event] = deque()
@@ -188,12 +188,12 @@ class MemberLoop(MemberRequests):
         return self._core.settings
 
     def read_clock(self) -> int:
-        """Return the monotonic time (T1)."""
+        """Return the nanoseconds of the boot-time clock."""
         return self._clock()
 
     @property
     def ahead_ms(self) -> int:
-        """How far the log's timestamps are ahead of this member's wall clock (T4); negative = behind."""
+        """How far the log's timestamps are ahead of this member's wall clock; negative = behind."""
         return self.machine.mark.time_ms - self._wall_clock()
 
     def leads_with_lease(self) -> bool:

@@ -51,7 +51,7 @@ class MemberView:
     Attributes:
         leadership: Role and term of this member, and the known leader.
         lease: The leader lease; whether it is valid depends on the time.
-        configuration: The newest one in the log (M1).
+        configuration: The newest one in the log, committed or not (M1).
         draining: A leadership transfer is near: lease holders must not start new work.
         removed: This member was removed from the group (M7).
         quarantine: Why the store of this member is not trusted; empty = it is.

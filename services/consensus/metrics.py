@@ -56,7 +56,7 @@ class CoreMetrics:
     """Counts the outputs of the core. Each output is reported here before it is carried out."""
 
     def __init__(self, meter: Meter, clock: Callable[[], int]) -> None:
-        """Create the instruments; `clock` is the monotonic clock (T1)."""
+        """Create the instruments; `clock` is the boot-time clock, in nanoseconds."""
         self._clock = clock
         self._leadership = Leadership(RaftRole.FOLLOWER, 0, NO_MEMBER)
         self._leader = NO_MEMBER

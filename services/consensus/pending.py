@@ -30,7 +30,7 @@ class NotLeading(Exception):
 
 
 class MemberChangeRefused(Exception):
-    """The membership was not changed (M6)."""
+    """The membership was not changed: the change is invalid, or would endanger the quorum (M6)."""
 
     def __init__(self, blocker: ChangeBlocker) -> None:
         super().__init__(blocker.value)
@@ -44,7 +44,7 @@ never raised."""
 
 @dataclass(frozen=True, slots=True)
 class PendingProposal:
-    """One write and the future of its caller, until `give_up_at` (T1); without command, the core creates the entry."""
+    """One write and the future of its caller, until `give_up_at` (boot-time clock); no command = the core makes it."""
 
     command: Command | None
     future: asyncio.Future[Outcome]

@@ -188,6 +188,6 @@ class TraceObserver(Protocol):
 
 
 Clock = Callable[[], int]
-"""Nanoseconds of `CLOCK_BOOTTIME` (T1)."""
+"""Nanoseconds of `CLOCK_BOOTTIME`, the only clock for timers and leases (T1)."""
 WallClock = Callable[[], int]
-"""Unix milliseconds (T4)."""
+"""Unix milliseconds; wall time only determines the age of records (T4)."""

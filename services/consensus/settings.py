@@ -266,7 +266,7 @@ class ConsensusSettings(ServiceSettings):
         )
 
     def retention(self) -> Retention:
-        """Return the limits of the log's length (N1)."""
+        """Return the limits of the log's length."""
         return Retention(self.snapshot_entries, trailing_entries=self.trailing_entries, max_log=self.max_log)
 
 

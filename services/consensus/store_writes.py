@@ -134,7 +134,7 @@ class UnwrittenRows:
 
     @property
     def due_at(self) -> int | None:
-        """When the rows must be written on their own (T1); None = nothing waits. A new position alone waits, too."""
+        """When the rows must be written on their own, by the boot-time clock; None = neither rows nor position wait."""
         return None if self._since is None else self._since + WAIT_NS
 
     def add(self, changes: Iterable[Change], now: int) -> None:

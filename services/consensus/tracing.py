@@ -5,7 +5,7 @@ so the times are those of the first batch that the leader appended after the com
 created when the command completes; commands without a trace cost nothing.
 
 The file has a JSON object per line. A line is written before its content leaves the member, so that a killed process
-has reported everything that others could see. The kinds of lines, with `at` (nanoseconds of T1) and `member` in each:
+has reported everything that others could see. The kinds of lines, with `at` (boot-time clock, ns) and `member` in each:
 
     boot     term, vote, promise_ns, mark, applied, entries, configurations: the content of the store
     write    batch, and what of it there is: term, vote, promise_ns, truncate, install, compact, entries, configurations
@@ -88,7 +88,7 @@ class CommandSpans:
                 known.durable_at = now
 
     def answered(self, command: Command, asked_at: int, outcome: str) -> None:
-        """Create the spans of a completed command that belongs to a trace; it was submitted at `asked_at` (T1)."""
+        """Create the spans of a completed command of a trace; it was submitted at `asked_at` (boot-time clock)."""
         if running_span() is None:
             return
         now = self._clock()

@@ -50,7 +50,7 @@ class RecoveryOpen(DomainError):
 
 
 class Temporary(DomainError):
-    """Something blocks a call until `until_ms`, Unix milliseconds of the state machine's time (T4)."""
+    """Something blocks a call until `until_ms`, Unix milliseconds of the log's clock."""
 
     until_ms: int
 
@@ -159,7 +159,7 @@ class OutcomeUnknown(DomainError):
 
 @dataclass
 class HoldOpen(DomainError):
-    """A recovery with an older fencing token may still be changing the instance (F5).
+    """A recovery with an older fencing token may still be changing the instance: it has a hold there (F5).
 
     Attributes:
         recovery_id / step: The step whose statement may still run; its outcome must be recorded before the instance is
@@ -183,7 +183,7 @@ class HoldOpen(DomainError):
 
 @dataclass
 class Downtimed(Temporary):
-    """The failed instance or its cluster is in downtime, which blocks automatic recoveries (F7)."""
+    """The failed instance or its cluster is in downtime, which blocks automatic recoveries."""
 
     scope: str
     owner: str
@@ -196,7 +196,7 @@ class Downtimed(Temporary):
 
 @dataclass
 class Paused(DomainError):
-    """The cluster is paused, which blocks automatic recoveries (F7)."""
+    """The cluster is paused, which blocks automatic recoveries."""
 
     cluster_id: str
     owner: str
@@ -208,7 +208,7 @@ class Paused(DomainError):
 
 @dataclass
 class RecoveriesDisabled(DomainError):
-    """Automatic recoveries are disabled for all clusters (F7)."""
+    """Automatic recoveries are disabled for all clusters."""
 
     owner: str
     reason: str
@@ -219,7 +219,7 @@ class RecoveriesDisabled(DomainError):
 
 @dataclass
 class PolicyChanged(DomainError):
-    """The policies have changed since the caller checked them (F7); it must check again."""
+    """The policies have changed since the caller checked them; it must check again."""
 
     newest: int
     offered: int
@@ -263,7 +263,7 @@ _AFTER_BLOCKER: Final = {
 
 @dataclass
 class ChangeBlocked(DomainError):
-    """The membership cannot be changed as requested now; nothing was written (M2, M5, M6)."""
+    """The membership cannot be changed as requested now; nothing was written."""
 
     blocker: ChangeBlocker
 

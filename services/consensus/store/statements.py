@@ -164,7 +164,7 @@ class Statements:
         self._encoded: tuple[Configuration, str | None] = (NO_MEMBERS, None)
 
     def write(self, cursor: Any, write: StoreWrite, before: StorePosition, compact_to: LogMark) -> StorePosition:
-        """Carry out a write in the order that S1 to S4 require, and return the new position.
+        """Carry out a write, and return the new position; the log gets no gap, and the rows match it (S3, S4).
 
         Args:
             cursor: Cursor in a transaction.

@@ -32,7 +32,7 @@ from services.consensus.store_health import StoreStatistics
 from services.consensus.store_writes import StoreWrite
 
 FORGET_ROWS: Final = 1_000
-"""Number of log rows that one transaction deletes (N1)."""
+"""Number of log rows that one transaction deletes in a compaction."""
 _SIZE_S: Final = 10.0
 """Interval at which the size of a busy database is read."""
 

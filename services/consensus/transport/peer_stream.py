@@ -69,7 +69,7 @@ class StreamCallbacks:
     Attributes:
         hello: Creates the first frame.
         authenticated: Checks the first frame of the other side; raises `PeerRefused` if another member answered.
-        broke: The open stream ended (W3).
+        broke: The open stream ended, which proves nothing about the member (W3).
         refused: The other side or `authenticated` refused; None = the stream is open.
     """
 

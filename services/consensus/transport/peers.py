@@ -1,4 +1,4 @@
-"""Streams to the other members of the newest configuration: two for each, on separate channels (M1).
+"""Streams to the other members of the newest configuration: two for each, on separate channels.
 
 Each channel has its own connection, so that log entries never delay a heartbeat. A member outside the configuration
 that was accepted because it has a newer one is answered at the endpoint in its hello. A member that leaves the group
@@ -293,7 +293,7 @@ class Peers:
 
 
 MAX_FRAME_BYTES: Final = 4 * 1024 * 1024
-"""Maximum size of a message between members (W5)."""
+"""Maximum size of a message between members; a longer one ends the stream (W5)."""
 _OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),
     *client_pings(timeout_ms=2_000),

@@ -84,10 +84,10 @@ class RaftCore:
         Args:
             boot: Term, vote, log and applied index; all of it durable.
             seed: Source of the election timers' randomness; different on each member.
-            now: Local clock (T1), nanoseconds.
+            now: Boot-time clock of the host, nanoseconds.
 
         Raises:
-            InvariantViolated: S3, S7 (a gap in the log, or applied beyond its end).
+            InvariantViolated: The log has a gap, or was applied beyond its end (S3, S7).
         """
         self._member = Member(settings, boot, seed, now)
         self._elections = self._new_elections()
@@ -110,7 +110,7 @@ class RaftCore:
 
         Raises:
             MessageRefused: The event is a message that no working member sends. Nothing has changed.
-            InvariantViolated: A rule does not hold (C4). Every later call raises it again.
+            InvariantViolated: A rule does not hold. Every later call raises it again.
         """
         if self._halted is not None:
             raise self._halted
@@ -129,7 +129,7 @@ class RaftCore:
             raise
 
     def take_output(self) -> Output:
-        """Return the output of all events since the last call, once, or raise `InvariantViolated` (C4)."""
+        """Return the output of all events since the last call, once, or raise `InvariantViolated`."""
         if self._halted is not None:
             raise self._halted
         member = self._member
@@ -218,7 +218,7 @@ class RaftCore:
                 return True
 
     def judge_change(self, change: MemberChange, *, force: bool) -> ChangeBlocker | None:
-        """Return what blocks a membership change now; None = nothing (M6). Only a leader can answer."""
+        """Return what blocks a membership change now; None = nothing. Only a leader can answer."""
         assert self._leader is not None, "only a leader can tell"
         return self._leader.judge_change(change, force=force)
 

@@ -29,11 +29,11 @@ class Elections:
         self._refused: set[int] = set()
 
     def tick(self) -> bool:
-        """Start a round when the deadline has passed (E1)."""
+        """Start a round of pre-votes when the deadline has passed (E1)."""
         member = self._member
         if member.role is RaftRole.LEADER or member.now < member.election_deadline:
             return False
-        if member.now < member.promise_until:  # E9, and the promise to a leader that no longer sends.
+        if member.now < member.promise_until:  # Made before a restart (E9), or to a leader that no longer sends.
             member.election_deadline = member.promise_until + member.random.below(member.settings.election_min // 2)
             return False
         if not member.may_campaign:

@@ -23,7 +23,7 @@ class Proposed(Struct, frozen=True):
 
     Attributes:
         commands: At least one command, each at most `max_append_bytes` long.
-        stamp_ms: Wall time in Unix milliseconds (T4).
+        stamp_ms: Wall time in Unix milliseconds; it only ages records (T4).
         waiter: Names the proposal in its results; unique while it is open.
     """
 
@@ -59,7 +59,7 @@ class StoreHealthChanged(Struct, frozen=True):
 
 
 class PeerUnreachable(Struct, frozen=True):
-    """The connection to a member was lost (W3), which does not prove that the member is down."""
+    """The connection to a member was lost, which does not prove that the member is down (W3)."""
 
     member_id: int
 
@@ -95,7 +95,7 @@ class MemberChangeRequested(Struct, frozen=True):
     """A request to change the group; answered like a proposal, or REFUSED with a blocker (M2, M5, M6).
 
     Attributes:
-        stamp_ms: Wall time in Unix milliseconds (T4).
+        stamp_ms: Wall time in Unix milliseconds; it only ages records (T4).
         waiter: As in `Proposed`.
         force: Continue even if fewer than a majority of the new voters responded within E, or a learner lags (M6).
     """
@@ -144,7 +144,7 @@ class LocalReadiness(Struct, frozen=True):
 
 
 class StateDigest(Struct, frozen=True):
-    """The state machine's digest at a multiple of 256 it has just applied (A4)."""
+    """The state machine's digest at a multiple of 256 it has just applied, to compare with other members (A4)."""
 
     index: int
     digest: bytes

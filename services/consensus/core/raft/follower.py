@@ -47,7 +47,7 @@ class Follower:
         member = self._member
         accepted = self._accepts_leader(heartbeat.sender, heartbeat.term, heartbeat.promise_ns)
         if accepted and not member.quarantine and self._state_differs(heartbeat):
-            member.distrust(f"state differs from the group's at {heartbeat.digest_index}")  # A4
+            member.distrust(f"state differs from the group's at {heartbeat.digest_index}")
         trusted = accepted and not member.quarantine
         if trusted:
             member.advance_commit(min(heartbeat.commit, member.log.last_index))
@@ -117,7 +117,7 @@ class Follower:
         return True
 
     def fits(self, prev_index: int, prev_term: int) -> bool:
-        """Return whether an Append after this entry may be accepted (R1); every leader has the log up to the mark."""
+        """Return whether the log has the entry before an Append (R1); every leader has the log up to the mark."""
         log = self._member.log
         return prev_index < log.mark.index or log.term_at(prev_index) == prev_term
 

@@ -67,7 +67,7 @@ class Leader:
         self._take((data,), EntryKind.CONFIG, request.stamp_ms, request.waiter)
 
     def judge_change(self, change: MemberChange, *, force: bool) -> ChangeBlocker | None:
-        """Return what blocks a membership change now; None = nothing (M6)."""
+        """Return what blocks a membership change now; None = nothing."""
         member = self._member
         since = member.now - member.settings.election_min
         heard = [
@@ -116,7 +116,7 @@ class Leader:
         return self._member.applied_index >= self._noop_index
 
     def append_acknowledged(self, ack: AppendAck) -> None:
-        """Process an acknowledgement of entries (R5)."""
+        """Process an acknowledgement; entries are committed when a majority has them durably (R5)."""
         peer = self._answering(ack.sender, ack.term)
         if peer is not None and self._record_contact(peer, ack.sent_at, ack.promise_ns):
             if self.replication.acknowledged(ack):
@@ -124,7 +124,7 @@ class Leader:
             self.transfers.advance()
 
     def append_refused(self, refusal: AppendReject) -> None:
-        """Process a rejection of entries (R4)."""
+        """Process a rejection, which names the index at which to continue (R4)."""
         peer = self._answering(refusal.sender, refusal.term)
         if peer is not None and self._record_contact(peer, refusal.sent_at, refusal.promise_ns):
             self.replication.refused(refusal)
@@ -142,7 +142,7 @@ class Leader:
             self.compare_digest()
 
     def persisted(self) -> None:
-        """Count this member's own disk (R5)."""
+        """Count this member's own disk towards the majority that commits (R5)."""
         if self.replication.commit():
             self._committed()
 
@@ -151,7 +151,7 @@ class Leader:
         self._refresh_lease()
 
     def send(self) -> None:
-        """Send what the events so far require; called once per output (R9)."""
+        """Send what the events so far require; called once per output, so that entries form batches (R9)."""
         if self._reads.needs_round:
             self._begin_round()
         self.replication.send_appends()
@@ -246,7 +246,7 @@ class Leader:
         return True
 
     def _note_contact(self) -> int:
-        """Return when a majority of the voters last responded (E11)."""
+        """Return when a majority of the voters last responded; after too long, the leader steps down (E11)."""
         member = self._member
         contacts = [peer.contact_at for peer in self.replication.voters]
         member.leader_contact_at = self.replication.reached(contacts, member.now)

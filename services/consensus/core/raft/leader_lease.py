@@ -57,7 +57,7 @@ class LeaseClock:
         else:
             valid_until = reached_by(promise_ends, need - 1)
         if valid_until > max(now, self.lease.valid_until):
-            seq = self.lease.seq if self.lease.valid_at(now) else self.lease.seq + 1  # L3
+            seq = self.lease.seq if self.lease.valid_at(now) else self.lease.seq + 1  # It had lapsed (L3).
             self.lease = LeaderLease(self.lease.term, seq, valid_until)
         return self.lease
 

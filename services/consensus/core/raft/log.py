@@ -29,7 +29,7 @@ from services.consensus.core.raft.outputs import (
 )
 
 ENTRY_OVERHEAD = 32
-"""Bytes that an entry counts in addition to its data, so that the limits of R8 hold for empty commands too."""
+"""Bytes that an entry counts in addition to its data, so that the size limits (R8) hold for empty commands too."""
 
 
 def _size_of(entries: Iterable[Entry]) -> int:
@@ -49,7 +49,7 @@ class Log:
             mark: Last compacted entry.
 
         Raises:
-            InvariantViolated: S3 (a gap).
+            InvariantViolated: The entries have a gap (S3).
         """
         self.mark = mark
         self.bytes = 0
@@ -92,7 +92,7 @@ class Log:
         self.last_index = min(self.last_index, from_index - 1)
 
     def compact(self, to: int) -> None:
-        """Move the mark to an entry of the log, and drop everything up to it (N1); raise `InvariantViolated` (I16)."""
+        """Move the mark to an entry of the log, and drop everything up to it; else raise `InvariantViolated`."""
         term = self.term_at(to)
         ensure(term is not None, "I16", f"compaction to {to}, log is {self.mark.index}..{self.last_index}")
         assert term is not None

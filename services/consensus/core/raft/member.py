@@ -91,17 +91,17 @@ class Member:
 
     @property
     def configuration(self) -> Configuration:
-        """The newest configuration in the log (M1)."""
+        """The newest configuration in the log; it is in force before it is committed (M1)."""
         return self.configurations.newest
 
     @property
     def other_voters(self) -> tuple[int, ...]:
-        """All voters but this one, by id (C3)."""
+        """All voters but this one, by id: hash order would not be repeatable (C3)."""
         return tuple(voter for voter in self.configuration.voters if voter != self.member_id)
 
     @property
     def votes(self) -> bool:
-        """True when this member counts in majorities (M8)."""
+        """True when this member counts in majorities, as no learner does (M8)."""
         return self.member_id in self.configuration.voters
 
     @property

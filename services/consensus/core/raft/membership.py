@@ -54,7 +54,7 @@ class Configurations:
         return index < committed_index and member_id in committed.ids
 
     def appended(self, entries: Iterable[Entry]) -> bool:
-        """Apply the configurations among new entries (A3), and return whether there was one."""
+        """Apply the configurations among new entries, and return whether there was one."""
         configurations = [(entry.index, _decode(entry)) for entry in entries if entry.kind is EntryKind.CONFIG]
         self._held += configurations
         return bool(configurations)

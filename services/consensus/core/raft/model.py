@@ -212,7 +212,7 @@ class Entry(Struct, frozen=True):
     Attributes:
         index: Position, 1-based, without gaps.
         term: Term of the leader that made it.
-        stamp_ms: Wall time of the leader in Unix milliseconds (T4); 0 for a NOOP. Never decides leadership.
+        stamp_ms: Wall time of the leader in Unix milliseconds; 0 for a NOOP. It only ages records (T4).
         data: The command; empty for a NOOP.
     """
 
@@ -242,7 +242,7 @@ class HardState:
     Attributes:
         current_term: Newest term seen; 0 in a blank member.
         voted_for: Member that received the vote of this term; `NO_MEMBER` = none.
-        promise_max_ns: Longest promise ever given (E9). A store that keeps a coarser unit rounds up.
+        promise_max_ns: Longest promise ever given; a start waits it out (E9). A store with a coarser unit rounds up.
     """
 
     current_term: int = 0
@@ -263,7 +263,7 @@ class CoreSettings:
         lease_margin: ε, subtracted from the length of every promise.
         store_stall: Time without a finished persist batch after which a leader steps down.
         max_inflight / max_inflight_bytes: Window of unanswered Appends to one peer.
-        max_batch: Entries in one Append (R9).
+        max_batch: Entries in one Append.
         max_append_bytes: Bytes of data in one Append, and the longest entry (R8).
         max_uncommitted: Bytes a leader takes before it refuses proposals (R8).
     """

@@ -1,6 +1,6 @@
 """The output of the core: instructions for the application, and the core's status.
 
-Times are integer nanoseconds of the local clock (T1).
+Times are integer nanoseconds of the boot-time clock of the host.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Outgoing(Struct, frozen=True):
 
 
 class ChangeBlocker(Enum):
-    """Why a change of the group is refused (M2, M5, M6)."""
+    """Why a change of the group is refused."""
 
     NOT_READY = "not_ready"
     """The leader's NOOP is not committed yet: try again soon (M2)."""
@@ -266,7 +266,7 @@ class CoreStatus:
         quorum_need: Majority of the voters.
         mark: What compaction or a snapshot replaced.
         log_bytes: Size of the log behind it.
-        configuration: The newest configuration in the log (M1).
+        configuration: The newest configuration in the log, committed or not (M1).
         quarantine: Why this member distrusts its store; empty = it does not.
         removed: This member was taken out of the group (M7).
         clock_drift_exceeded: A voter's clock rate differs by more than clock_drift: no lease (L5).

@@ -248,7 +248,7 @@ class Replication:
             if other != member.member_id and other not in self.peers:
                 # It gets the newest entry, and reports where its log ends.
                 self.peers[other] = Progress(other, member.log.last_index, member.now)
-        self.peers = dict(sorted(self.peers.items()))  # C3
+        self.peers = dict(sorted(self.peers.items()))  # By id, so that a run is repeatable (C3).
         for peer in self.peers.values():
             stays = peer.member_id in configuration.ids
             peer.left_index = 0 if stays else peer.left_index or member.configurations.newest_index
@@ -280,7 +280,7 @@ class Replication:
         self.peers[refusal.sender].refused(refusal.prev_index, before_mark if may_match is None else may_match.index)
 
     def heartbeat_answered(self, ack: HeartbeatAck) -> None:
-        """Detect lost Appends, and record the status that the peer reports (R7)."""
+        """Detect lost Appends, and record the status that the peer reports."""
         peer = self.peers[ack.sender]
         peer.heartbeat_answered(ack.sent_at)
         peer.applied_index = ack.applied_index
@@ -341,7 +341,7 @@ class Replication:
         return self.reached([peer.match_index if peer.trusted else 0 for peer in self.voters], own)
 
     def send_appends(self) -> None:
-        """Send each peer what its window allows (R6, R9)."""
+        """Send each peer what its window allows, without waiting for this member's own disk (R6)."""
         for peer in self.peers.values():
             if not self._feeds(peer):
                 continue

@@ -80,7 +80,7 @@ class LocalConditions:
         election_min_ns: E in use.
         clock_drift_ppm: ρ in use, in millionths.
         unreached: Members this one has no connection to.
-        ahead_ms: How far the time that ages records (T4) is ahead of this member's wall clock; negative = behind.
+        ahead_ms: How far the log's clock, which ages records, is ahead of this member's wall clock; negative = behind.
     """
 
     election_min_ns: int
@@ -102,7 +102,7 @@ def warnings(status: CoreStatus, around: LocalConditions, listed: Configuration)
 
 
 def configuration_warnings(configuration: Configuration) -> tuple[str, ...]:
-    """Return the warnings about a configuration (M6)."""
+    """Return the warnings about a configuration."""
     count = len(configuration.voters)
     if count and count % 2 == 0:
         return (f"{count} voters survive no more losses than {count - 1} do; an odd number is better",)
@@ -126,7 +126,7 @@ def _unreached(status: CoreStatus, unreached: Mapping[int, Unreached]) -> Iterab
 
 
 def _clocks(status: CoreStatus, around: LocalConditions) -> Iterable[str]:
-    """Warn of a clock rate that exceeds half of the allowed drift (L5), and of a wrong wall clock (T4)."""
+    """Warn of a clock rate that exceeds half of the allowed drift (L5), and of a wrong wall clock."""
     for peer in status.peers:
         if peer.clock_rate_ppm is not None and 2 * abs(peer.clock_rate_ppm) > around.clock_drift_ppm:
             yield (

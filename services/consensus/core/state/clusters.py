@@ -40,7 +40,7 @@ _KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, R
 
 
 class ForgottenMember(Struct, frozen=True, array_like=True):
-    """A server whose membership an operator has ended at `forget_ms` (T4)."""
+    """A server whose membership an operator has ended at `forget_ms` of the log's clock."""
 
     server_uuid: str
     endpoint: str
@@ -48,7 +48,7 @@ class ForgottenMember(Struct, frozen=True, array_like=True):
 
 
 class ServerEffect(Struct, frozen=True, array_like=True):
-    """The last effect of one kind on a server, recorded at `write_ms` (T4); fields as in `cluster.proto`."""
+    """The last effect of one kind on a server, at `write_ms` of the log's clock; fields as in `cluster.proto`."""
 
     endpoint: str
     kind: EffectKind
@@ -57,7 +57,7 @@ class ServerEffect(Struct, frozen=True, array_like=True):
 
 
 class Drain(Struct, frozen=True, array_like=True):
-    """A switchover asks clients to wait, for `length_ms` up to `end_ms` (T4), from the entry `log_index` on."""
+    """A switchover asks clients to wait, for `length_ms` up to `end_ms` of the log's clock, from `log_index` on."""
 
     log_index: int
     end_ms: int

@@ -4,7 +4,7 @@ The encoding is deterministic (sorted keys), so that equal commands have equal b
 steps of a recovery, are stored as they are; in JSON they would be base64, a third longer. A member that does not know
 the name or version of a command must stop before it applies the entry (A3).
 
-Times are Unix milliseconds, durations milliseconds. Durations are relative to the time of their entry (T4), so that a
+Times are Unix milliseconds, durations milliseconds. Durations are relative to the time of their entry, so that a
 repeated request has the same content.
 """
 
@@ -256,7 +256,7 @@ class UpdateCluster(LogCommand, frozen=True):
 
 
 class RegisterRecovery(LogCommand, frozen=True):
-    """Open a recovery (F7), with its first steps.
+    """Open a recovery, with its first steps; a cluster has at most one that is open (F7).
 
     Attributes:
         block_period_ms: Anti-flapping period; 0 = none.
@@ -290,7 +290,7 @@ class AdoptRecovery(LogCommand, frozen=True):
 
 
 class RecordSteps(LogCommand, frozen=True):
-    """Write steps of a recovery, all or none (F6). Empty `recovery_data` leaves the data of the record unchanged.
+    """Write steps of a recovery, all or none. Empty `recovery_data` leaves the data of the record unchanged.
 
     Attributes:
         drain_ms: Begins a drain of the cluster with this length; 0 ends it, None changes nothing.

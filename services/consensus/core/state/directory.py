@@ -37,7 +37,7 @@ class PublishedPrimary(Record, frozen=True):
 
     Attributes:
         epoch: Increases with every change: by one, or by more after a restore.
-        publish_ms: When it was published, Unix milliseconds of the state machine's time (T4).
+        publish_ms: When it was published, Unix milliseconds of the log's clock.
         recovery_id: Recovery that promoted it; empty = discovered.
         former: Its predecessors, newest first, at most `MAX_FORMER`.
         log_index: Entry that wrote it.

@@ -2,7 +2,7 @@
 
 `apply` is a pure function of state and entry: no clock, no randomness, no process-dependent order (A1). It returns
 exactly the row changes that the store writes and the digest covers (A4). A refusal is a result, the same on every
-member (A2). The machine's time is `max(previous, timestamp of the entry)`; it is used only for the age of records (T4).
+member (A2). The log's clock is `max(previous, timestamp of the entry)`; it is used only for the age of records (T4).
 
 Leadership is transferred when the lease holders have finished. Recovery commits the intent of a step before it executes
 it (F6), so it is idle once no intent is open, none is being written, and no new one is accepted. What the holders of
@@ -97,9 +97,9 @@ class Mark(Struct, frozen=True):
     Attributes:
         applied_index: Last entry applied; 0 = none.
         applied_term: Term of that entry.
-        time_ms: The machine's time (T4).
-        digest: Chained hash of all changes so far (A4).
-        configuration: Newest applied, and therefore committed, configuration (M1).
+        time_ms: The log's clock, Unix milliseconds.
+        digest: Chained hash of all changes so far, which members compare (A4).
+        configuration: Newest applied, and therefore committed, configuration.
         configuration_index: Log index of the configuration; 0 = bootstrap.
     """
 

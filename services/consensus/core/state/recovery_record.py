@@ -13,7 +13,7 @@ from services.consensus.core.state.rows import Record, Row, Value
 
 
 class StepRecord(Record, frozen=True):
-    """One step of a recovery. Times are Unix milliseconds of the state machine (T4); `end_ms` None = not ended.
+    """One step of a recovery. Times are Unix milliseconds of the log's clock; `end_ms` None = not ended.
 
     Attributes:
         number: 1-based, unique within the recovery.
@@ -56,7 +56,7 @@ class StopRecord(Record, frozen=True):
 
 
 class Acknowledgement(Record, frozen=True):
-    """An operator has acknowledged a recovery at `write_ms` (T4): it no longer blocks others."""
+    """An operator has acknowledged a recovery at `write_ms` of the log's clock: it no longer blocks others."""
 
     owner: str
     reason: str
@@ -72,7 +72,7 @@ class Hold(Struct, frozen=True):
         instance: `host:port` that it changes; empty = unknown.
         fencing_token: Token of that recovery.
         bound_ms: Longest time it may run after the intent was proposed.
-        propose_ms: The state machine's time at the intent, Unix milliseconds (T4).
+        propose_ms: The log's clock at the intent, Unix milliseconds.
         log_index: Log index of the intent.
     """
 
@@ -86,7 +86,7 @@ class Hold(Struct, frozen=True):
 
 
 class RecoveryRecord(Record, frozen=True):
-    """A recovery in the journal. Times are Unix milliseconds of the state machine (T4).
+    """A recovery in the journal. Times are Unix milliseconds of the log's clock.
 
     Attributes:
         failed_instance: `host:port` of the instance that failed.

@@ -1,4 +1,4 @@
-"""The items of the registry, and what its commands do to them (F7).
+"""The items of the registry, and what its commands do to them.
 
 An item is the message that the API proposed, and what the log adds to it. When its entry is applied, it is only refused
 for reasons that depend on time or on other items. Everything else is checked before an entry is proposed, see
@@ -57,7 +57,7 @@ class Item(Struct, frozen=True, dict=True):
         begin_ms: Start, Unix milliseconds.
         end_ms: First millisecond after its end; None = it has no end.
         log_index: Log index that wrote it.
-        write_ms: The state machine's time at that entry (T4).
+        write_ms: The log's clock at that entry, Unix milliseconds.
     """
 
     FROM_LOG: ClassVar[frozenset[str]] = frozenset({"begin_time", "end_time", "expire_time", "written", "etag"})
@@ -298,7 +298,7 @@ class Registry:
         return self._judge(0 if held is None else held.log_index, now_ms, command)
 
     def gate(self, now_ms: int, command: RegisterRecovery) -> DomainError | None:
-        """Return what blocks a recovery now, whatever was checked before its registration (F7); None = nothing."""
+        """Return what blocks a recovery now, whatever was checked before its registration; None = nothing."""
         if command.policy_revision and command.policy_revision != self.policy_revision:
             return PolicyChanged(newest=self.policy_revision, offered=command.policy_revision)
         if not command.automatic:

@@ -81,7 +81,7 @@ MAX_FORGOTTEN: Final = 100
 
 
 class RequestRecord(Record, frozen=True):
-    """The response to a request, with a hash of its content; `stamp_ms` is the state machine's time (T4)."""
+    """The response to a request, with a hash of its content; `stamp_ms` is of the log's clock."""
 
     request_id: str
     fingerprint: bytes

@@ -89,7 +89,7 @@ SHAPES: Final[dict[str, TableShape]] = {
 
 
 class Change(Struct, frozen=True, array_like=True):
-    """A written or deleted row (None) of a table in `SHAPES`, the key first; encoded as a list of its fields (A4)."""
+    """A written or deleted row (None) of a table in `SHAPES`, the key first; encoded as a list of its fields."""
 
     table: str
     key: Row
@@ -143,7 +143,7 @@ def delete(table: str, key: Row) -> Change:
 
 
 def canonical(changes: Sequence[Change]) -> bytes:
-    """Encode changes for the digest (A4)."""
+    """Encode changes for the digest that members compare (A4)."""
     return _CANONICAL.encode(changes)
 
 

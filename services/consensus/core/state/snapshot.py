@@ -25,7 +25,7 @@ from services.consensus.core.state.rows import SCHEMA_REVISION, SHAPES, Row
 
 FORMAT: Final = 1
 MAX_FRAME_ROWS: Final = 500
-"""Rows per frame: encoding or decoding one takes less than 5 ms (N2)."""
+"""Rows per frame: encoding or decoding one takes less than 5 ms."""
 MAX_FRAME_BYTES: Final = 256 * 1024
 """Maximum size of texts and bytes in a frame, unless a single row is larger."""
 _RUN_ROWS: Final = 2_000
