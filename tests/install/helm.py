@@ -66,7 +66,7 @@ class Release:
 
     async def healthy(self) -> None:
         """Wait until all services of all nodes are serving, and a failover would succeed."""
-        await self.cluster.wait(f"{_PRIMACY} wait")
+        await self.cluster.wait(f"{_PRIMACY} node wait")
         self.report((await self.cluster.wait(f"{_PRIMACY} status")).strip().splitlines()[0])
 
     async def primary(self) -> Server:
@@ -198,7 +198,7 @@ async def _lose_volume(release: Release) -> None:
     template = (await cluster.get("statefulset/primacy"))["spec"]["template"]
     await release.follow("A lost volume")
     assert (await cluster.get("statefulset/primacy"))["spec"]["template"] == template, "the other pods are restarted"
-    await cluster.wait(f"{_PRIMACY} consensus members | grep -E 'primacy-1 +6 +voter'")
+    await cluster.wait(f"{_PRIMACY} node list | grep -E 'primacy-1 +6 +voter'")
     await release.healthy()
 
 
