@@ -232,9 +232,13 @@ packages: setup $(NFPM) ## Build the .deb, the .rpm and the wheels into dist/, a
 	  docker build --quiet --build-arg PYTHON_IMAGE --tag $$image .; \
 	else echo "no image was built: no Docker engine is running"; fi
 
-test-install: setup default-lab $(NFPM) ## Follow the installation page on four Debian systems, then fail over, reboot, upgrade and remove; as root
-	@rm -rf build/test-install
-	@$(PYTHON) -m deploy.packages build/test-install --nfpm $(NFPM) --formats deb --releases 1 2 --compression none
+# Two releases of the same files; they are built again only after a change of what they contain.
+build/test-install/.complete: $(VENV)/.complete $(NFPM) $(shell find services deploy docs -type f -not -name '*.pyc')
+	@rm -rf $(@D)
+	@$(PYTHON) -m deploy.packages $(@D) --nfpm $(NFPM) --formats deb --releases 1 2 --compression none
+	@touch $@
+
+test-install: default-lab build/test-install/.complete ## Follow the installation page on five Debian systems, then fail over, reboot, upgrade and remove; as root
 	@$(PYTHON) -m tests.install build/test-install/*.deb
 
 test-helm: setup default-lab ## Run the Helm chart under kubelets through a rolling update and a failover; as root, needs Docker [PYTHON_IMAGE=name]

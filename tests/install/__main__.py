@@ -1,8 +1,8 @@
 """`python -m tests.install FIRST.deb SECOND.deb`: the life of three nodes, from empty systems to the removal.
 
-The nodes and a router are installed from the first package by the commands of docs/how-to/install.md. The nodes are
-upgraded to the second by those of upgrade.md. The test does two things in place of the reader: it fills in the tokens,
-and it sends the SQL file to the primary with its own client.
+The nodes and a router are installed from the first package by the commands of docs/how-to/install.md. They and an agent
+are upgraded to the second by those of upgrade.md, with a failover halfway. The test does two things in place of the
+reader: it fills in the tokens, and it sends the SQL file to the primary with its own client.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from lab.directory import RunDirectory, sweep
 from lab.errors import LabError
 from lab.eventually import eventually
 from lab.sites import Server, require_privileges
-from lab.sites.application import Application, Ledger
+from lab.sites.application import LOCAL_PROXY, Application, Ledger
 from lab.sites.network import Network, address
 from services.shared.mysql.binlog import HEADER, MAGIC, Kind
 from tests.install.machine import Machine
@@ -33,6 +33,8 @@ from tests.install.page import Command, commands_of
 from tests.install.servers import start_servers
 
 _NODES: Final = {"db-a": "dc1", "db-b": "dc2", "db-c": "dc3"}
+_ROUTER: Final = "app1"
+_AGENT: Final = "mysql4"
 _ROUTER_STEP: Final = "5. Route the application"
 _MOST_COMMANDS: Final = 3
 _MOST_LINES: Final = 10
@@ -40,6 +42,9 @@ _WITHIN_S: Final = 300.0
 _PAUSE_S: Final = 2.0
 _TOKEN: Final = re.compile(r"primacy_(?:join|router)_[\w-]+")
 _SERVICE_PIDS: Final = "systemctl show --value --property MainPID 'primacy@*.service'"
+_AGENT_LOG: Final = "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID primacy-agent)"
+"""Prints what the agent has logged since its last start."""
+_START_LISTENER: Final = "systemd-run --collect --unit listener --uid nobody /opt/primacy/bin/python3 /srv/listener.py"
 
 # What docs/how-to/packages.md promises. /srv/open is writable for every user outside the sandbox.
 _HOOK: Final = """\
@@ -76,11 +81,16 @@ _LONGEST_DELAY_US: Final = 6_000_000
 
 
 class Installation:
-    """Three nodes, a router, three MySQL servers, and an application for each server that writes whenever it may."""
+    """Three nodes, a router, a host for an agent, and three MySQL servers.
 
-    def __init__(self, machines: Sequence[Machine], router: Machine, servers: Sequence[Server], ledger: Ledger) -> None:
-        self.machines = {machine.name: machine for machine in machines}
-        self.router = router
+    One application writes through the router. Each server has another, which writes there whenever it may.
+    """
+
+    def __init__(self, systems: Sequence[Machine], servers: Sequence[Server], ledger: Ledger) -> None:
+        self.systems = {machine.name: machine for machine in systems}
+        self.machines = {name: self.systems[name] for name in _NODES}
+        self.router = self.systems[_ROUTER]
+        self.agent = self.systems[_AGENT]
         self.servers = servers
         self._ledger = ledger
         self._tokens: list[str] = []
@@ -90,7 +100,7 @@ class Installation:
         print(f"[{time.monotonic() - self._start_s:4.0f} s] {text}", flush=True)
 
     def provide(self, package: Path) -> None:
-        for machine in (*self.machines.values(), self.router):
+        for machine in self.systems.values():
             shutil.copy(package, machine.root / "root/primacy.deb")
 
     async def follow(self, commands: Sequence[Command]) -> None:
@@ -108,7 +118,7 @@ class Installation:
             script = self.machines["db-a"].root / command.text.rpartition("< /")[2]
             await self.servers[0].sql(*_statements(script.read_text()))
             return
-        machine = self.router if command.host == self.router.name else self.machines[command.host]
+        machine = self.systems[command.host]
         text = command.text.replace("TOKEN", self._tokens.pop(0)) if "TOKEN" in command.text else command.text
         output = await (_until_success(machine, text) if command.only_checks else machine.run(text))
         self._tokens += _TOKEN.findall(output)
@@ -128,9 +138,13 @@ class Installation:
         return report
 
     async def primary(self) -> Server:
-        """Return the server that acknowledges the next write."""
+        """Return the server that acknowledges the next write through the router."""
         now = time.time()
-        writes = await eventually(lambda: self._ledger.since(now), within=_WITHIN_S, message="a write is acknowledged")
+        writes = await eventually(
+            lambda: [write for write in self._ledger.since(now) if write.routed],
+            within=_WITHIN_S,
+            message="a write through the router is acknowledged",
+        )
         return next(server for server in self.servers if server.endpoint == writes[0].server)
 
     async def require_all_writes(self) -> None:
@@ -169,40 +183,46 @@ async def _install(installation: Installation, package: Path) -> dict[str, objec
     }
 
 
-async def _kill_primary(installation: Installation) -> None:
+async def _kill_primary(installation: Installation) -> Server:
+    """Return the old primary, once another server has all acknowledged writes."""
     old_primary = await installation.primary()
     installation.report(f"kill -9 of {old_primary.spec.name}")
     await old_primary.kill()
     await installation.require_all_writes()
+    return old_primary
+
+
+async def _heal(installation: Installation, old_primary: Server) -> None:
     await installation.enter(installation.machines["db-b"], "primacy history")
     await old_primary.start()
     await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --reason test")
     await installation.healthy(installation.machines["db-b"])
 
 
+async def _await_agent(installation: Installation, event: str, count: int = 1) -> None:
+    await _until_success(installation.agent, f"[ $({_AGENT_LOG} | grep -c {event}) -ge {count} ]")
+
+
 async def _add_agent(installation: Installation) -> None:
-    """Run the agent in its unit, beside a node. No server runs in these systems, so a program stands in for one."""
-    machine = installation.machines["db-c"]
+    """Run the agent in its unit. No server runs in these systems, so a program stands in for one."""
+    machine = installation.agent
+    await installation.enter(machine, "apt install --yes ./primacy.deb")
     (machine.root / "srv/listener.py").write_text(_LISTENER)
     (machine.root / "srv/binlog.index").touch()
-    await machine.run("systemd-run --unit listener --uid nobody /opt/primacy/bin/python3 /srv/listener.py")
-    invitation = await installation.machines["db-a"].run("primacy access invite --agent db-c")
+    await machine.run(_START_LISTENER)
+    invitation = await installation.machines["db-a"].run(f"primacy access invite --agent {machine}")
     await installation.enter(machine, invitation.splitlines()[-1].strip())
-
-    async def logged(event: str, count: int = 1) -> None:
-        await _until_success(machine, f"[ $(journalctl --unit primacy-agent | grep -c {event}) -ge {count} ]")
-
-    await logged("agent.connected", len(_NODES))  # The leader has named the other two nodes.
-    await logged("agent.process_found")
+    await _await_agent(installation, "agent.connected", len(_NODES))  # The leader has named the other two nodes.
+    await _await_agent(installation, "agent.process_found")
     await machine.run("systemctl kill --signal KILL listener")
-    await logged("agent.process_ended")
-    journal = await machine.run("journalctl --unit primacy-agent --output cat")
+    await _await_agent(installation, "agent.process_ended")
+    journal = await machine.run(_AGENT_LOG)
     assert "agent.problem" not in journal, journal
 
 
 async def _start_with_drop_in(installation: Installation) -> None:
     """Start the stand-in as `mysql.service` after a crash. The leader answers through the package's drop-in."""
-    machine = installation.machines["db-c"]
+    machine = installation.agent
     (machine.root / "etc/systemd/system/mysql.service").write_text(_SERVER_UNIT)
     (machine.root / "srv/binlog.index").write_text("/srv/binlog.000001\n")
     (machine.root / "srv/binlog.000001").write_bytes(_UNCLOSED_LOG)
@@ -234,15 +254,48 @@ async def _reboot(installation: Installation) -> None:
     await installation.healthy(machine)
 
 
+async def _upgrade_nodes(installation: Installation) -> None:
+    """Kill the primary when the second node has stopped: a new and an old node have to replace it."""
+    machines, second = installation.machines.values(), installation.machines["db-b"]
+    old_pids = {machine: await _service_pids(machine) for machine in machines}
+
+    async def fail_over() -> Server:
+        await _until_success(second, f"! test -e /proc/{min(old_pids[second])}")
+        return await _kill_primary(installation)
+
+    commands = commands_of("how-to/upgrade.md", "Nodes")
+    _, old_primary = await asyncio.gather(installation.follow(commands), fail_over())
+    for machine, pids in old_pids.items():
+        assert len(await _service_pids(machine) - pids) == 5, f"not all services of {machine} were restarted"
+    await _heal(installation, old_primary)
+
+
+async def _service_pids(machine: Machine) -> set[str]:
+    return set((await machine.run(_SERVICE_PIDS)).split())
+
+
+async def _upgrade_agent(installation: Installation) -> None:
+    """The new agent must find the server, which keeps running, and all nodes."""
+    machine = installation.agent
+    await machine.run(_START_LISTENER)
+    show_pids = "systemctl show -P MainPID listener; systemctl show -P MainPID primacy-agent"
+    old_server, old_agent = (await machine.run(show_pids)).split()
+    await installation.follow(commands_of("how-to/agent.md", "Upgrade"))
+    server, agent = (await machine.run(show_pids)).split()
+    assert server == old_server != "0", "the server has stopped"
+    assert agent not in (old_agent, "0"), "the agent was not restarted"
+    await _await_agent(installation, "agent.connected", len(_NODES))
+    await _await_agent(installation, "agent.process_found")
+
+
 async def _upgrade(installation: Installation, package: Path) -> None:
-    machines = installation.machines.values()
-    old_pids = [set((await machine.run(_SERVICE_PIDS)).split()) for machine in machines]
     installation.provide(package)
-    await installation.follow(commands_of("how-to/upgrade.md"))
-    for machine, pids in zip(machines, old_pids, strict=True):
-        new_pids = set((await machine.run(_SERVICE_PIDS)).split())
-        assert len(new_pids - pids) == 5, f"not all services of {machine} were restarted"
-    await installation.machines["db-c"].run("systemctl is-active primacy-agent")
+    await _upgrade_nodes(installation)
+    await _upgrade_agent(installation)
+    await installation.follow(commands_of("how-to/upgrade.md", "Agents and routers"))
+    for machine in installation.systems.values():
+        await machine.run('[ "$(dpkg-query -Wf \'${Version}\' primacy)" = "$(dpkg-deb -f primacy.deb Version)" ]')
+    await installation.require_all_writes()
 
 
 async def _switch_over_with_hook(installation: Installation) -> None:
@@ -300,20 +353,21 @@ async def _empty_systems() -> AsyncIterator[Installation]:
         for server in servers:
             applications.callback(Application(server.host, server.host.address, credentials.app, ledger).close)
 
-        machines, hosts = [], {name: address(site, 1) for name, site in _NODES.items()} | {"app1": address("dc1", 21)}
-        for name, host_address in hosts.items():
-            machine = Machine(name, network.add_host(host_address), directory.path / name, addresses)
+        hosts = {name: network.add_host(address(site, 1)) for name, site in _NODES.items()}
+        hosts |= {_ROUTER: network.add_host(address("dc1", 21)), _AGENT: network.add_host(address("dc1", 12))}
+        applications.callback(Application(hosts[_ROUTER], LOCAL_PROXY, credentials.app, ledger).close)
+        machines = []
+        for name, host in hosts.items():
+            machine = Machine(name, host, directory.path / name, addresses)
             cleanup.callback(machine.power_off)
             await machine.boot()
             machines.append(machine)
         try:
-            yield Installation(machines[:-1], machines[-1], servers, ledger)
+            yield Installation(machines, servers, ledger)
         except AssertionError:
             for machine in machines:
                 with contextlib.suppress(AssertionError):
-                    print(
-                        f"--- {machine}\n{await machine.run('journalctl -u primacy@* -u haproxy -n 40 --output cat')}"
-                    )
+                    print(f"--- {machine}", await machine.run("journalctl -u 'primacy*' -u haproxy -n 40"), sep="\n")
             raise
 
 
@@ -336,7 +390,7 @@ async def _main(first: Path, second: Path) -> None:
     async with _empty_systems() as installation:
         start_s = time.monotonic()
         figures = await _install(installation, first)
-        await _kill_primary(installation)
+        await _heal(installation, await _kill_primary(installation))
         figures["minutes to a tested failover and a healed cluster"] = f"{(time.monotonic() - start_s) / 60:.1f}"
         await _add_agent(installation)
         await _start_with_drop_in(installation)

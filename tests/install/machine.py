@@ -85,7 +85,7 @@ class Machine:
         directory.mkdir()
         run("cp", "--archive", empty_debian(), self.root)
         (self.root / "etc/hostname").write_text(f"{name}\n")
-        (self.root / "etc/dpkg/dpkg.cfg.d/test").write_text("force-unsafe-io\n")  # Three systems share one disk.
+        (self.root / "etc/dpkg/dpkg.cfg.d/test").write_text("force-unsafe-io\n")  # All systems share one disk.
         entries = {"localhost": "127.0.0.1", name: "127.0.1.1", **addresses}  # As Debian's installer writes them.
         (self.root / "etc/hosts").write_text("".join(f"{address} {alias}\n" for alias, address in entries.items()))
 
