@@ -10,6 +10,8 @@ import pytest
 
 from lab.sites import Layout
 from services.ctl.failure import Exit
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
@@ -84,5 +86,24 @@ def test_the_policy_is_that_of_the_real_command_line() -> None:
         assert orders.policies[-1].most_lost == 3
 
     outcome = play(Scenario(1, Layout("three", flavor=Flavor.MARIADB), node_count=1), script=script)
+
+    assert not outcome.violations, outcome.report()
+
+
+def test_an_acknowledgement_covers_only_the_recoveries_that_it_names() -> None:
+    async def script(fleet: Fleet) -> None:
+        orders, (p, r1, _) = fleet.checker.orders, fleet.clusters[0].members
+        failover = Recovery(_UUID, RecoveryKind.DEAD_PRIMARY, "", p.key)
+        for target in ("0badcafe", r1.key, f"--same-data {p.key}"):
+            await fleet.workstation.run(f"acknowledge {target}")
+        assert not orders.may_be_acknowledged(failover, 0)
+        assert not await fleet.workstation.run(f"acknowledge {_UUID[:8]}")
+        assert (orders.may_be_acknowledged(failover, 0), orders.is_acknowledged(failover, 0)) == (True, False)
+        assert await fleet.workstation.run("acknowledge --all")
+        assert orders.is_acknowledged(failover, 0)
+        assert not orders.may_be_acknowledged(failover, fleet.world.now_s + 1)
+
+    layout = Layout("three", "p@dc1 -> r1@dc2 r2@dc3", Flavor.MARIADB)
+    outcome = play(Scenario(1, layout, node_count=1), script=script)
 
     assert not outcome.violations, outcome.report()

@@ -23,7 +23,12 @@ from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.reconcile import plan_reconcile
-from services.recovery.core.safety.durability import absent_acknowledgers, is_disturbed, state_to_remember
+from services.recovery.core.safety.durability import (
+    absent_acknowledgers,
+    is_disturbed,
+    is_provisional,
+    state_to_remember,
+)
 from services.recovery.core.steps.operations import SetSemiSync
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force
@@ -180,7 +185,9 @@ class DurabilityKeeper:
             await self._remember(state)
         if not steps:
             schedule.attempted = None
-        return not steps and state is not None and not (state.strict and absent_acknowledgers(situation))
+        if steps or state is None:
+            return False
+        return not (is_provisional(state, situation) or (state.strict and absent_acknowledgers(situation)))
 
     async def _preempt_copy(self, known: Situation, copied: InstanceKey) -> None:
         """Cancel the copy of a server if it delays a reconciliation that commits depend on."""

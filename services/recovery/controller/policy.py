@@ -105,6 +105,7 @@ class Policies:
             self._hands_off(),
             state.registry.durability.get(cluster_id) or pb.DurabilityState(),
             state.changed_times,
+            state.previous_readings,
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:

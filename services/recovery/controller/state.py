@@ -29,6 +29,7 @@ from services.shared.topology.instance import Instance, cluster_of_member, is_en
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
 
 T = TypeVar("T")
@@ -55,6 +56,7 @@ class NodeState:
         registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
         changed_times: When each server was last changed by a recovery, was claimed, or got another primary.
+        previous_readings: See `Cluster`.
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
@@ -72,6 +74,7 @@ class NodeState:
     publications: int = 0
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
+    previous_readings: dict[InstanceKey, Instance] = field(default_factory=dict)
     recovery_events: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, MemberRecord] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
@@ -155,6 +158,7 @@ class NodeState:
 
     def replace_topology(self, snapshot: TopologySnapshot) -> None:
         self._topology.replace(snapshot)
+        self.previous_readings.clear()
         self._versions[_WHOLE] += 1
         self.synced.add("topology")
 
@@ -169,6 +173,9 @@ class NodeState:
         changed = tuple(instances)
         before = map(self._topology.instance, (*removed, *(instance.key for instance in changed)))
         self._versions.update({server.cluster_id for server in (*before, *changed) if server is not None})
+        self._keep_previous_readings(changed)
+        for key in removed:
+            self.previous_readings.pop(key, None)
         self._topology.change(changed, removed, revision=revision)
         self._topology.change_clusters(clusters, removed_clusters)
 
@@ -176,8 +183,19 @@ class NodeState:
         """Update the readings of unchanged instances, and return these; unknown instances are ignored."""
         known = ((self._topology.instance(update.key), update) for update in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
+        self._keep_previous_readings(changed)
         self._topology.renew(changed)
         return changed
+
+    def _keep_previous_readings(self, newer: Iterable[Instance]) -> None:
+        """Keep the readings that these replace. None is kept across a time in which commits may not have waited."""
+        for server in newer:
+            if server.semi_sync.source_enabled and server.flavor is Flavor.MARIADB:
+                before = self._topology.instance(server.key)
+                if before is not None and before.executed_gtid_set != server.executed_gtid_set:
+                    self.previous_readings[server.key] = before
+            elif self.previous_readings:
+                self.previous_readings.pop(server.key, None)
 
     def change_findings(
         self, changed: Iterable[Finding], ended: Iterable[InstanceKey], *, first: bool

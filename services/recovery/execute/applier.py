@@ -100,8 +100,14 @@ def unblock_applier(work: AnyWork, replica: Instance) -> None:
     """
     with suppress(HoldOver):
         end_application_sessions(work)
-        if replica.read_only and work.session.read_semi_sync(replica).semi_sync.lacks_replicas:
-            work.send(SetSemiSync(source=False))
+        if replica.read_only:
+            disable_wait(work)
+
+
+def disable_wait(work: AnyWork) -> None:
+    """Disable the wait for acknowledgements on a replica, which may have started with the settings of a primary."""
+    if work.session.read_semi_sync(work.instance).semi_sync.source_enabled:
+        work.send_all((SetSemiSync(source=False),))
 
 
 def target_of(work: Work[ApplierCommand], state: Instance) -> GtidSet | None:

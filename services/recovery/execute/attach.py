@@ -23,6 +23,7 @@ from services.recovery.core.steps.operations import (
     StartReplica,
 )
 from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.applier import disable_wait
 from services.recovery.execute.channels import has_executed, thread_errors
 from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.privileged_clients import release_as_replica
@@ -47,7 +48,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
         return work.failed("it is writable")
     work.send_all((EndRescue(),))  # It may have been lost during a rescue.
     state = remove_upstreams(work, state)
-    _disable_wait(work)
+    disable_wait(work)
     set_replica_side(work)
     operations = planned = tuple(
         operation for operation in work.command.step.operations if not isinstance(operation, SetSemiSync)
@@ -82,12 +83,6 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
         return replace(result, error=f"{result.error}; if its data is the cause: `primacy server rebuild {state.key}`")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
-
-
-def _disable_wait(work: AnyWork) -> None:
-    """Disable the wait for acknowledgements on a replica, which may have started with it as a primary."""
-    if work.session.read_semi_sync(work.instance).semi_sync.source_enabled:
-        work.send_all((SetSemiSync(source=False),))
 
 
 def _fits(planned: Operations, state: Instance) -> bool:

@@ -18,7 +18,7 @@ from datetime import timedelta
 from itertools import chain, repeat
 from typing import Final
 
-from services.recovery.core.steps.operations import KillEach, KillIdle, WaitForLongWrites
+from services.recovery.core.steps.operations import Kill, KillIdle, WaitForLongWrites
 from services.recovery.execute.session import MAY_NOT_KILL, NO_SUCH_SESSION, ApplicationSession, OpenWrite
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, describe
@@ -87,11 +87,11 @@ def close_sessions(work: AnyWork) -> int:
     reader = work.credentials.reader_user
     sessions = [client.id for client in work.clients() if client.is_application and client.user != reader]
     for first in range(0, len(sessions), _MOST_KILLS):
-        _kill(work, KillEach(tuple(sessions[first : first + _MOST_KILLS])))
+        _kill(work, Kill(tuple(sessions[first : first + _MOST_KILLS])))
     return len(sessions)
 
 
-def _kill(work: AnyWork, kill: KillIdle | KillEach) -> None:
+def _kill(work: AnyWork, kill: KillIdle | Kill) -> None:
     try:
         work.send(kill, _KILLS_BOUND)
     except StatementFailed as error:
@@ -115,7 +115,7 @@ def await_long_writes(work: AnyWork, wait: WaitForLongWrites) -> OpenWrite | Non
             break
         work.session.progress = f"waiting, while other writes go on: {obstacle}"
         if wait.kills:
-            _kill(work, KillEach((obstacle.id,)))
+            _kill(work, Kill((obstacle.id,)))
     return obstacle
 
 

@@ -246,7 +246,7 @@ def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
             return len(killed)
     if pending.done():
         pending.result()
-    work.send(Kill(pending_id, whole_session=False), work.limits.fence_statement)
+    work.send(Kill((pending_id,), whole_session=False), work.limits.fence_statement)
     problem = "the statements of killed sessions have not ended yet"
     if survivors:
         problem = f"session {survivors[0]} may be writing: primacy's account needs SYSTEM_USER to end it"

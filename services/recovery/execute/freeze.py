@@ -7,12 +7,15 @@ for its end. A replica that already has another source than the failed primary n
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.steps.operations import Operation
+from services.recovery.core.steps.sequences import stop_receiving
 from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log
 from services.recovery.execute.channels import receives, why_not_applying
 from services.recovery.execute.session import Ahead
@@ -24,7 +27,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _STOPS: Final = 2
-"""Attempts to stop an IO thread: an operator or a script may start it at the same moment."""
+"""Attempts to stop an IO thread: an operator or a script may start it at the same moment, or rename it."""
 _QUIET_S: Final = 0.1
 """A stopping IO thread that has received nothing for this long will receive nothing more: it checks for the stop
 request after each event.
@@ -39,7 +42,7 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         outcome = f"left unchanged: it now replicates from {', '.join(map(str, before.sources)) or 'no server'}"
         return StepResult(work.number, StepState.SKIPPED, outcome, reading=before)
     if by_position(work.instance, source):
-        return _freeze_by_position(work, source)
+        return _freeze_by_position(work, source, before)
     # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
     # thread of a replica that does not replicate is stopped only when the promotion is next.
     if work.session.dialect.mariadb and work.command.recovery.successor is None:
@@ -47,29 +50,48 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         channel = channel_from(state, source)
         if channel and receives(state, source) and not channel.replicating and not applied_all(state, source):
             return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
-    state = _stopped(work)
-    return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
+    state = _stopped(work, before)
+    return _frozen(work, f"received {_shown(received(state, source))}", state)
 
 
-def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey) -> StepResult:
-    state = _without_partial_transaction(work, _stopped(work), source)
+def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey, before: Instance | None) -> StepResult:
+    state = _without_partial_transaction(work, _stopped(work, before), source)
     place = received_position(state, source)
     shown = "an unknown position" if place is None else f"{place.file}:{place.position}"
-    return work.done(f"received up to {shown}{_still(state, source)}", reading=state)
+    return _frozen(work, f"received up to {shown}", state)
 
 
-def _stopped(work: Work[FreezeCommand]) -> Instance:
-    """Stop the IO thread of a replica; return the replica at rest.
+def _frozen(work: Work[FreezeCommand], outcome: str, state: Instance) -> StepResult:
+    stopping = "; its IO thread is stopping" if receives(state, work.command.source) else ""
+    sent = (_stop_of(work, state),)
+    amended = None if sent == work.command.step.operations else sent
+    return replace(work.done(f"{outcome}{stopping}", reading=state), operations=amended)
+
+
+def _stop_of(work: Work[FreezeCommand], state: Instance | None) -> Operation:
+    """Return the stop of the channel as a reading shows it, which may be with another name than in the plan."""
+    source = work.command.source
+    if state is None or channel_from(state, source) is None:
+        return work.command.step.operations[0]
+    return stop_receiving(state, source)[0]
+
+
+def _stopped(work: Work[FreezeCommand], state: Instance | None) -> Instance:
+    """Stop the IO thread of a replica, which was just read unless `state` is None; return the replica at rest.
 
     A server that completes the statement and still reports a running thread is no working replica: its position means
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
-    (stop,) = work.command.step.operations
     for _ in range(_STOPS):
-        sender = work.session.connection_id
-        with work.attempt(stop):
-            ended = work.send_or_leave(stop, then_read=(Ahead.SERVER,))
+        sender, stop = work.session.connection_id, _stop_of(work, state)
+        try:
+            with work.attempt(stop):
+                ended = work.send_or_leave(stop, then_read=(Ahead.SERVER,))
+        except StepFailed:
+            if _stop_of(work, state := work.read()) == stop:
+                raise
+            continue
         state = _at_rest(work, source)
         # A statement without an answer may never have reached the server.
         if not receives(state, source) or (not ended and any(client.id == sender for client in work.clients())):
@@ -92,10 +114,6 @@ def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
 def _place(state: Instance, source: InstanceKey) -> tuple[object, ...]:
     channel = channel_from(state, source)
     return () if channel is None else (channel.received_gtid_set, channel.read_position)
-
-
-def _still(state: Instance, source: InstanceKey) -> str:
-    return "; its IO thread is stopping" if receives(state, source) else ""
 
 
 def _shown(gtids: GtidSet | None) -> str:

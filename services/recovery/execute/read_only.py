@@ -14,7 +14,12 @@ def make_read_only(work: AnyWork) -> StepResult:
 
 
 def make_writable(work: AnyWork) -> StepResult:
-    """Make a read-only primary writable; a server that has become a replica is not changed."""
+    """Make a read-only primary writable; a server that has become a replica is not changed.
+
+    The sessions of earlier executors are killed in any case. A statement that one has sent to a vanished host is
+    retransmitted for minutes, and would otherwise block the writes again.
+    """
+    work.session.take(work.guard)
     state = work.read()
     if any(channel.source != work.command.step.source for channel in state.channels_in_use):
         sources = ", ".join(str(channel.source) for channel in state.channels)

@@ -351,7 +351,7 @@ class Session(ABC):
     def kill(self, connection_id: int, guard: LeaseGuard) -> bool:
         """Kill a session; return False if it had ended, or if this account may not kill it."""
         try:
-            self.send(Kill(connection_id), guard, _KILL_EFFECT, _KILL_BOUND)
+            self.send(Kill((connection_id,)), guard, _KILL_EFFECT, _KILL_BOUND)
         except StatementFailed as error:
             if error.number not in (NO_SUCH_SESSION, MAY_NOT_KILL):
                 raise
@@ -434,7 +434,7 @@ class Session(ABC):
 
     def _kill(self, connection_id: int, guard: LeaseGuard) -> None:
         try:
-            self._send(Kill(connection_id), guard, _KILL_BOUND, _KILL_BOUND)
+            self._send(Kill((connection_id,)), guard, _KILL_BOUND, _KILL_BOUND)
         except StatementFailed as error:
             if error.number != NO_SUCH_SESSION:
                 raise

@@ -71,6 +71,11 @@ def started_after_start(later: Instance, earlier: Instance) -> bool:
     return start is not None and started_after(later, start + _ROUNDING)
 
 
+def may_have_started_after(reading: Instance, time: datetime) -> bool:
+    """Return whether any reading of this process may show it as younger than a time: each is rounded differently."""
+    return started_after(reading, time - _ROUNDING)
+
+
 def started_after_reading(later: Instance, earlier: Instance) -> bool:
     """Return whether the process of one probe is known to have started after another probe has read its server."""
     start, read_time = _start_by_probe(later), earlier.gtid_read_time

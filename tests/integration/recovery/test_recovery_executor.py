@@ -455,7 +455,6 @@ async def test_locks_of_applications_and_their_limits_delay_no_promotion(deploy:
     limit = "max_execution_time = 100" if flavor is Flavor.MYSQL else "max_statement_time = 0.1"
     if flavor is Flavor.MARIADB:
         await name_connection(r1, "main")
-        await node_state.look()
     with r1.connect() as backup, r1.connect() as report, backup.cursor() as lock, report.cursor() as read:
         read.execute("BEGIN")
         read.execute("SELECT * FROM app.writes LOCK IN SHARE MODE")

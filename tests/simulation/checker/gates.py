@@ -36,6 +36,11 @@ def retry_pause_s(failure_count: int) -> float:
     return min(_RETRY_S * 2.0 ** (failure_count - 1), _LONGEST_RETRY_S) if failure_count else 0.0
 
 
+class _Begun(NamedTuple):
+    recovery: Recovery
+    time_s: float
+
+
 class _Attempts(NamedTuple):
     """The consecutive automatic failovers of a server that have not succeeded."""
 
@@ -50,11 +55,12 @@ class Gates:
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
         self._judged: set[str] = set()
-        self._failed_over_s: defaultdict[Cluster, list[float]] = defaultdict(list)
-        """When each automatic failover that has succeeded began."""
+        self._failovers: defaultdict[Cluster, list[_Begun]] = defaultdict(list)
+        """The automatic ones that have succeeded."""
         self._has_lost: dict[Cluster, bool] = {}
         """Whether the last promotion has given up writes that still exist."""
-        self._reopened_s: dict[Server, float] = {}
+        self._reopenings: dict[Server, _Begun] = {}
+        self._closed: defaultdict[Server, list[Recovery]] = defaultdict(list)
         self._attempts: dict[Server, _Attempts] = {}
         self._served: dict[Server, tuple[int, float]] = {}
         """When each server was last in service, and in which process."""
@@ -109,7 +115,7 @@ class Gates:
         if switch := truth.orders.why_hands_off(str(recovery.failed), truth.world.now_s - age_s):
             return f"despite the operator's {switch}"
         server, began_s = truth.world.server_at(recovery.failed), truth.world.now_s - age_s
-        if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server and server.origin is not Origin.PERSON:
+        if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server and not _is_closed_by_person(server):
             return ""  # primacy undoes its own fence; the policy and the hold are about what a person has done.
         if recovery.kind in _ENABLED and not any(map(_ENABLED[recovery.kind], truth.orders.policies)):
             return "although the policy has switched that off"
@@ -120,33 +126,40 @@ class Gates:
             seen = cluster.own_rows(server) & cluster.writes.keys()
             return f"although only it has {len(seen)} acknowledged writes" if seen else ""
         if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server is not None:
-            is_repeated = self._holds(self._reopened_s.get(server, 0.0), began_s, math.inf)
+            is_repeated = server in self._reopenings and self._holds(self._reopenings[server], began_s, math.inf)
             return "during the hold after the same one" if is_repeated else ""
         if not is_automatic_failover(recovery):
             return ""
         if hold := self._why_held(cluster, age_s):
             return hold
-        attempts = self._attempts.get(server) if server else None
-        if attempts and truth.orders.acknowledged_s < attempts.first_s and began_s < attempts.next_s - NOTICE_S:
+        if server is not None and self._backs_off(server, began_s):
             return "before the pause after its last attempt has ended"
         observers = [node for node in truth.nodes if truth.watch.duration_s(("no observer", node)) < age_s + 5]
         if len(observers) < min(policy.min_observers for policy in truth.orders.policies):
             return f"with only {len(observers)} observers"
         return ""
 
+    def _backs_off(self, server: Server, time_s: float) -> bool:
+        """Return whether the pause after a failed failover surely lasted until a time."""
+        attempts, orders = self._attempts.get(server), self._truth.orders
+        if attempts is None or time_s >= attempts.next_s - NOTICE_S:
+            return False
+        return not any(orders.may_be_acknowledged(recovery, attempts.first_s) for recovery in self._closed[server])
+
     def _why_held(self, cluster: Cluster, ago_s: float) -> str:
         """Return which gate earlier failovers had surely closed some time ago; empty = none."""
-        orders, time_s, starts_s = self._truth.orders, self._truth.world.now_s - ago_s, self._failed_over_s[cluster]
-        if starts_s and self._holds(starts_s[-1], time_s, math.inf if self._has_lost.get(cluster) else _HEALING_S):
+        orders, time_s, failovers = self._truth.orders, self._truth.world.now_s - ago_s, self._failovers[cluster]
+        if failovers and self._holds(failovers[-1], time_s, math.inf if self._has_lost.get(cluster) else _HEALING_S):
             return "during the hold after an earlier one"
-        since_s = max(orders.acknowledged_s, time_s - _HEALING_S)
-        return "despite the brake" if sum(start_s > since_s for start_s in starts_s) >= max(orders.brakes) else ""
+        recent = (failover for failover in failovers if failover.time_s > time_s - _HEALING_S)
+        count = sum(not orders.may_be_acknowledged(*failover) for failover in recent)
+        return "despite the brake" if count >= max(orders.brakes) else ""
 
-    def _holds(self, last_s: float, time_s: float, longest_s: float) -> bool:
+    def _holds(self, last: _Begun, time_s: float, longest_s: float) -> bool:
         """Return whether the hold after a recovery surely lasted until a time."""
         orders = self._truth.orders
         hold_s = min(longest_s, *(policy.block_period.total_seconds() for policy in orders.policies))
-        return orders.acknowledged_s < last_s and time_s < last_s + hold_s - REACTION_S
+        return not orders.may_be_acknowledged(*last) and time_s < last.time_s + hold_s - REACTION_S
 
     def on_promoted(self, cluster: Cluster, lost: Sequence[Write]) -> None:
         self._has_lost[cluster] = any(write.row not in cluster.destroyed for write in lost)
@@ -155,11 +168,12 @@ class Gates:
         truth, server = self._truth, self._truth.world.server_at(recovery.failed)
         began_s, is_done = truth.world.now_s - truth.age_s(recovery), recovery.state.promoted
         if is_automatic_failover(recovery) and is_done and recovery.successor != recovery.failed:
-            self._failed_over_s[cluster].append(began_s)
+            self._failovers[cluster].append(_Begun(recovery, began_s))
         if server is None or (recovery.kind is RecoveryKind.RECONNECT and is_done):
             return
+        self._closed[server].append(recovery)
         if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and is_done:
-            self._reopened_s[server] = began_s
+            self._reopenings[server] = _Begun(recovery, began_s)
         count, first_s, _ = self._attempts.pop(server, (0, began_s, 0.0))
         is_cancelled = recovery.state is RecoveryState.CANCELLED and truth.orders.cancelled_s > began_s
         if is_automatic_failover(recovery) and (is_cancelled or recovery.state is RecoveryState.FAILED):
@@ -188,6 +202,10 @@ class Gates:
             truth.tally.violate(
                 Violation.NEEDLESS_FAILOVER, f"{old} is replaced after a failure of only {silent_s:.1f} s"
             )
+
+
+def _is_closed_by_person(server: Server) -> bool:
+    return server.variables.read_only and server.origin is Origin.PERSON
 
 
 def _completes_promotion(cluster: Cluster, recovery: Recovery) -> bool:

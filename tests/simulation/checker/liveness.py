@@ -75,9 +75,8 @@ class Liveness:
         """A debt of the present outage is one that the end of a fault would not have paid."""
         self._absent: set[Server] = set()
         self._failure_counts: Counter[RecoveryKind] = Counter()
-        self._failed_over_s = 0.0
-        self._attempts_s: list[float] = []
-        """When each failover that may count for the brake has ended."""
+        self._failovers: list[tuple[Recovery, float]] = []
+        """Each attempt, with the time of its end."""
 
     @property
     def is_waiting(self) -> bool:
@@ -90,11 +89,15 @@ class Liveness:
     @property
     def may_be_on_hold(self) -> bool:
         """Whether the hold after a failover, the brake or a cancellation may prevent the next failover."""
-        orders, since_s = self._truth.orders, self._truth.world.now_s - self._failed_over_s
-        is_recent = any(since_s < policy.block_period.total_seconds() for policy in orders.policies)
-        count = sum(time_s > orders.surely_acknowledged_s for time_s in self._attempts_s)
-        held_s = max(self._failed_over_s if is_recent else 0.0, orders.cancelled_s)
-        return orders.surely_acknowledged_s < held_s or count >= min(orders.brakes)
+        orders = self._truth.orders
+        since_s = self._truth.world.now_s - max(policy.block_period for policy in orders.policies).total_seconds()
+        counted = [failover for failover in self._failovers if not orders.is_acknowledged(*failover)]
+        return len(counted) >= min(orders.brakes) or any(
+            end_s > since_s
+            if recovery.state.promoted
+            else recovery.state is RecoveryState.CANCELLED and orders.cancelled_s
+            for recovery, end_s in counted
+        )
 
     def knows_all(self, cluster: Cluster) -> bool:
         """Return whether the primary and its replicas have worked for long enough that a failover is owed."""
@@ -106,10 +109,8 @@ class Liveness:
     def on_closed(self, recovery: Recovery) -> None:
         has_failed = recovery.state is RecoveryState.FAILED
         self._failure_counts[recovery.kind] = self._failure_counts[recovery.kind] + 1 if has_failed else 0
-        if recovery.kind.counts_as_promotion and recovery.state.promoted:
-            self._failed_over_s = self._truth.world.now_s
         if recovery.kind.counts_as_promotion:
-            self._attempts_s.append(self._truth.world.now_s)
+            self._failovers.append((recovery, self._truth.world.now_s))
         if has_failed and is_automatic_failover(recovery):
             self._judge_attempt(recovery)
 

@@ -14,6 +14,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.ctl.failure import Exit
+from services.recovery.core.model.recovery import Recovery
 from tests.simulation.commands import Command
 from tests.simulation.model.world import World
 
@@ -78,14 +79,25 @@ class Policy:
         return self.max_lost_transactions if self.loss_rule == "bounded" else math.inf
 
 
+@dataclass(slots=True)
+class _Acknowledgement:
+    """A `primacy acknowledge` for one recovery, for those of one server, or without a target for all."""
+
+    command: Command
+    sent_s: float
+    is_done: bool = False
+
+    def covers(self, recovery: Recovery, since_s: float) -> bool:
+        target = self.command.target
+        return self.sent_s >= since_s and (recovery.recovery_id.startswith(target) or target == str(recovery.failed))
+
+
 @dataclass(eq=False)
 class Orders:
     """The orders for the first cluster.
 
     Attributes:
         policies: Those that may be in force, the newest last.
-        acknowledged_s: When an acknowledgement of recoveries was last sent.
-        surely_acknowledged_s: When the last one that has succeeded was sent.
         cancelled_s: When a cancellation of a recovery was last sent.
         brakes: The values of `brake.recoveries` that may be in force.
         accepted_successor: The target of a command with `--accept-loss`, until it fails or a primary is published.
@@ -94,8 +106,6 @@ class Orders:
 
     world: World
     policies: list[Policy] = field(default_factory=lambda: [Policy()])
-    acknowledged_s: float = 0.0
-    surely_acknowledged_s: float = 0.0
     cancelled_s: float = 0.0
     brakes: list[int] = field(default_factory=lambda: [_BRAKE])
     accepted_successor: str = ""
@@ -104,14 +114,15 @@ class Orders:
     is_surely_closed: bool = False
     _sure_s: dict[tuple[str, str], float] = field(default_factory=dict)
     """Each switch that may be on, by its kind and its server; since when it surely is."""
+    _acknowledgements: list[_Acknowledgement] = field(default_factory=list)
 
     def before(self, command: Command) -> None:
         if command.name == "policy set":
             given = {name: command.values.get(name) for name in (entry.name for entry in fields(Policy))}
             changes = {name: value for name, value in given.items() if value not in (None, (), [])}
             self.policies.append(replace(self.policies[-1], **changes))
-        elif command.name == "acknowledge" and not command.values["setback"]:
-            self.acknowledged_s = self.world.now_s
+        elif command.name == "acknowledge" and not (command.values["setback"] or command.values["same_data"]):
+            self._acknowledgements.append(_Acknowledgement(command, self.world.now_s))
         elif command.name == "cancel":
             self.cancelled_s = self.world.now_s
         elif (command.name, command.target) == ("setting set", "brake.recoveries"):
@@ -131,8 +142,8 @@ class Orders:
             self.world.loop.call_later(_SPREAD_S, self.brakes.pop, 0)
         elif command.name == "cluster upstream accept":
             self.has_accepted_import |= is_done
-        elif command.name == "acknowledge" and is_done and not command.values["setback"]:
-            self.surely_acknowledged_s = self.acknowledged_s
+        elif sent := next((sent for sent in self._acknowledgements if sent.command is command), None):
+            sent.is_done = is_done
         elif switch := _switch_of(command):
             key, is_on = switch
             if is_on and is_done and command.name != "roll":
@@ -141,6 +152,14 @@ class Orders:
                 self._sure_s.pop(key, None)
         if command.values.get("accept_loss") and exit_code in (Exit.REFUSED, *_NOT_STORED):
             self.accepted_successor = ""
+
+    def may_be_acknowledged(self, recovery: Recovery, since_s: float) -> bool:
+        """Return whether an acknowledgement of a recovery was sent since a moment."""
+        return any(sent.covers(recovery, since_s) for sent in self._acknowledgements)
+
+    def is_acknowledged(self, recovery: Recovery, since_s: float) -> bool:
+        """Return whether such an acknowledgement has succeeded."""
+        return any(sent.is_done and sent.covers(recovery, since_s) for sent in self._acknowledgements)
 
     def before_switch_of_primary(self, *, closes: bool) -> None:
         """Record that `read-only` begins for the primary: `on` while it is the only writer, or `off`."""

@@ -7,6 +7,7 @@ import enum
 import itertools
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from services.shared.topology.server import WaitCause
 from tests.simulation.model.channel import Channel, Dump
 from tests.simulation.model.data import Data, Transaction
 from tests.simulation.model.differences import Release
+from tests.simulation.model.loop import OWNER
 from tests.simulation.model.rescue import Rescue
 from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.model.world import World
@@ -240,8 +242,10 @@ class Server:
         self.host, self.key = host, InstanceKey(host, PORT)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a thread of the process."""
-        task = self.world.spawn(work)
+        """Start a thread of the process. It is not paused with the client whose statement has started it."""
+        context = copy_context()
+        context.run(OWNER.set, self)
+        task = self.world.spawn(work, context)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task

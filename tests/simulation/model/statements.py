@@ -43,12 +43,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             variables.tx_read_only = isinstance(operation, op.RefuseWriteTransactions)
         case op.KillSessions():
             server.kill_applications()
-        case op.Kill(connection_id=connection_id):
-            _kill(server, connection_id)
-        case op.KillEach(connection_ids=connection_ids):
-            for client in list(server.sessions):
-                if client.id in connection_ids:
-                    client.kill()
+        case op.Kill(connection_ids=connection_ids):
+            _kill(server, connection_ids)
         case op.KillIdle(sessions=sessions):
             for client in list(server.sessions):
                 if (client.id, client.activity) in sessions and not client.is_executing:
@@ -85,13 +81,14 @@ async def apply(session: Session, operation: op.Operation) -> None:
     server.world.changed()
 
 
-def _kill(server: Server, connection_id: int) -> None:
-    """Kill a session, also if only its statement is meant: the model does not tell these apart."""
-    if connection_id == APPLIER_ID:
-        server.channel.kill_waiting_applier()
-    elif session := next((session for session in server.sessions if session.id == connection_id), None):
+def _kill(server: Server, connection_ids: tuple[int, ...]) -> None:
+    """Kill sessions, also if only their statements are meant: the model does not tell these apart."""
+    sessions = [session for session in server.sessions if session.id in connection_ids]
+    for session in sessions:
         session.kill()
-    else:
+    if APPLIER_ID in connection_ids:
+        server.channel.kill_waiting_applier()
+    if set(connection_ids) - {APPLIER_ID, *(session.id for session in sessions)}:
         raise StatementFailed(str(server.key), _NO_SUCH_SESSION, "Unknown thread id")
 
 

@@ -364,8 +364,18 @@ def test_second_writer_is_reported_unless_the_open_procedure_has_made_it(running
         assert [wait.row for wait in node.app.decisions.decision_for(CLUSTER).waits] == rows
 
 
-def test_primary_that_takes_writes_is_owed_none() -> None:
-    assert [member.owes_writes for member in decided(UP, A, record=OWED).notes] == [False]
+def test_writable_primary_is_owed_writes_until_it_is_reopened_unless_that_is_not_allowed() -> None:
+    assert not decided(UP, A, record=OWED).notes
+    held = decided(UP, A, record=replace(OWED, pause=Pause("ada", "test", None)))
+    assert ([member.owes_writes for member in held.notes], held.waits) == ([False], [])
+
+
+@pytest.mark.parametrize(("read_after_s", "is_replaced"), [(-1, True), (1, False)])
+def test_failure_ends_with_the_next_good_reading(read_after_s: int, is_replaced: bool) -> None:
+    read_time = utc_now()
+    finding = replace(FINDING, detect_time=read_time - timedelta(seconds=read_after_s))
+    server = replace(UP, reading=replace(READ, last_checked_time=read_time, last_seen_time=read_time))
+    assert (decided(server, A, findings=(finding,)).procedure is not None) is is_replaced
 
 
 CLOSED = {
@@ -538,7 +548,14 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         {"record": recorded(Role.LEFT, a={"failures": 1})}, Row.CANNOT_APPLY, {"a": Role.DIVERGED},
     ),
     "never confirmed": ((UP, A), {"record": recorded(p={"process": 0})}, Row.FIRST_CONFIRMED, {"p": Role.PRIMARY}),
-    "an operator has reopened it": ((UP, A), {"record": OWED}, Row.RECORD_OUTDATED, {"p": Role.PRIMARY}),
+    "its binary log was reset": (
+        (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), A),
+        {"record": recorded(p={"position": gtids(101)})}, Row.RECORD_OUTDATED, {"p": Role.PRIMARY},
+    ),
+    "a fence may still arrive": ((UP, A), {"record": OWED}, Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY),
+    "the same, in a cluster that is only watched": (
+        (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.DEBT_CANCELLED, {"p": Role.PRIMARY},
+    ),
     "privileged clients write to a former primary": (
         (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.FENCE_BYPASSED, FENCE,
     ),
@@ -662,10 +679,20 @@ def failed(kind: RecoveryKind, times: int, **facts: Any) -> MemberRecord:
         (RecoveryKind.DEAD_PRIMARY, 2, 10),
         (RecoveryKind.DEAD_PRIMARY, 50, 60),
         (RecoveryKind.REJOIN, 50, 3600),
+        (RecoveryKind.RESTARTED_PRIMARY, 1, 1),
+        (RecoveryKind.RESTARTED_PRIMARY, 50, 30),
     ],
 )
 def test_pause_doubles_up_to_a_limit(kind: RecoveryKind, times: int, pause_s: int) -> None:
     assert failed(kind, times).next_try_time == NOW + timedelta(seconds=pause_s)
+
+
+@pytest.mark.parametrize(("left_s", "blockers"), [(30, [BlockerKind.LAST_ATTEMPT_FAILED]), (-1, [])])
+def test_failed_reopening_is_repeated_after_its_pause(left_s: int, blockers: list[BlockerKind]) -> None:
+    next_try_time = utc_now() + timedelta(seconds=left_s)
+    record = recorded(p={"failed_kind": RecoveryKind.RESTARTED_PRIMARY, "failures": 6, "next_try_time": next_try_time})
+    decision = decided(replace(READ_ONLY, **RESTARTED), A, record=record)
+    assert ([wait.blocked.blocker for wait in decision.waits], decision.procedure is None) == (blockers, bool(blockers))
 
 
 def test_only_an_operator_cancels_for_good() -> None:

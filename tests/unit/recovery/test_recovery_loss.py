@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.step import StepState
+from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.steps.fence import FenceResult
@@ -21,6 +21,7 @@ from services.shared.topology.server import SemiSync
 from tests.support.recovery.topologies import (
     ACKER,
     NOW,
+    PROCESS,
     READ,
     RECOVERY,
     SEMI_SYNC,
@@ -32,6 +33,7 @@ from tests.support.recovery.topologies import (
     mariadb_replica,
     planned,
     primary,
+    record_of,
     replica,
     uuid,
 )
@@ -164,6 +166,52 @@ def test_mariadb_waits_for_one_acknowledgement() -> None:
         mariadb_replica("b", 103, semi_sync=ACKER),
     )
     assert found.state is LossState.PROVEN_NONE
+
+
+WAITED = replace(SEMI_SYNC, unacknowledged_count=0)
+EARLIER = replace(READ, last_seen_time=NOW - timedelta(seconds=2))
+
+
+@pytest.mark.parametrize(
+    ("previous", "acker", "lost_count"),
+    [
+        pytest.param({}, {}, 0, id="all were waiting"),
+        pytest.param({"executed_gtid_set": "0-1-98"}, {}, 1, id="it showed one of them, too"),
+        pytest.param({"semi_sync": replace(WAITED, source_enabled=False)}, {}, 3, id="it did not wait then"),
+        pytest.param({"semi_sync": replace(WAITED, unacknowledged_count=7)}, {}, 3, id="some completed alone"),
+        pytest.param({"reading": replace(READ, last_seen_time=NOW - timedelta(seconds=10))}, {}, 3, id="a timeout ago"),
+        pytest.param({"process": PROCESS - 60}, {}, 3, id="another process"),
+        pytest.param({}, {"uptime": timedelta(seconds=1.5)}, 3, id="an acker restarted in between"),
+    ],
+)
+def test_proof_for_mariadb_may_begin_at_the_previous_reading(
+    previous: dict[str, Any], acker: dict[str, Any], lost_count: int
+) -> None:
+    failed = mariadb_primary(semi_sync=WAITED)
+    before = replace(failed, **{"executed_gtid_set": "0-1-97", "reading": EARLIER, **previous})
+    replicas = mariadb_replica("a", 97, semi_sync=ACKER), mariadb_replica("b", 97, semi_sync=ACKER, **acker)
+    stated = plan_failover(Situation(cluster_of(failed, *replicas, previous_readings={P: before}), P, NOW)).loss
+    assert stated.state is (LossState.BOUNDED if lost_count else LossState.PROVEN_NONE)
+    assert (stated.transaction_count or 0) == lost_count
+
+
+RIVAL = replica("b", channels=())
+OWN = f"{RIVAL.server_uuid}:1-5"
+
+
+@pytest.mark.parametrize(
+    ("rival", "expected"),
+    [
+        pytest.param(RIVAL, (LossState.PROVEN_NONE, ""), id="nothing of its own"),
+        pytest.param(replace(RIVAL, executed_gtid_set=f"{gtids(90)},{OWN}"), (LossState.UNKNOWN, OWN), id="writes"),
+        pytest.param(replace(RIVAL, reading=UNREADABLE), (LossState.UNKNOWN, ""), id="silent"),
+    ],
+)
+def test_requested_failover_counts_the_writes_of_a_rival(rival: Instance, expected: tuple[LossState, str]) -> None:
+    failed, successor = primary(semi_sync=replace(SEMI_SYNC, clients=1)), replica("a", semi_sync=ACKER)
+    cluster = cluster_of(failed, successor, rival, record=record_of(failed, successor, rival=rival))
+    plan = plan_failover(Situation(cluster, P, NOW, RecoveryKind.FORCED_FAILOVER))
+    assert (plan.successor, (plan.loss.state, plan.loss.gtid_set)) == (successor.key, expected)
 
 
 def test_nobody_to_promote_is_not_called_no_loss() -> None:

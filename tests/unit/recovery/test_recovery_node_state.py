@@ -17,7 +17,17 @@ from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
-from tests.support.recovery.topologies import CLUSTER, P, key, primary, replica, snapshot, uuid
+from tests.support.recovery.topologies import (
+    CLUSTER,
+    SEMI_SYNC,
+    P,
+    key,
+    mariadb_primary,
+    primary,
+    replica,
+    snapshot,
+    uuid,
+)
 
 
 def record(log_index: int, *, is_open: bool = True, cluster_id: str = CLUSTER) -> JournalRecord:
@@ -114,3 +124,14 @@ async def test_alias_that_another_cluster_has_is_not_written_to_the_directory() 
     for number, each in enumerate((first, replace(first, cluster_id="c2"), replace(first, epoch=2))):
         await node.app.node.publish(str(number), 7, each)
     assert [each.alias for each in node.node_state.primaries.values()] == ["shop", str(P)]
+
+
+def test_reading_before_the_position_of_mariadb_is_kept_only_while_commits_wait() -> None:
+    node_state, first = NodeState(), mariadb_primary(semi_sync=SEMI_SYNC)
+    moved = replace(first, executed_gtid_set="0-1-103")
+    node_state.replace_topology(snapshot(first))
+    for revision in (5, 6):
+        node_state.change_topology(revision, [moved], (), (), ())
+        assert node_state.previous_readings == {P: first}
+    node_state.change_topology(7, [replace(moved, semi_sync=replace(SEMI_SYNC, source_enabled=False))], (), (), ())
+    assert node_state.previous_readings == {}

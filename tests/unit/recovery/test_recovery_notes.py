@@ -12,11 +12,23 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.block import block_step
+from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.demote import demote_step
-from services.recovery.core.steps.operations import StartReplica
+from services.recovery.core.steps.freeze import FreezeCommand, freeze_steps
+from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.steps.promote import promote_step
 from services.shared.topology.role import Role
-from tests.support.recovery.topologies import CLUSTER, READ, P, cluster_of, primary, record_of, replica
+from tests.support.recovery.topologies import (
+    CLUSTER,
+    NOW,
+    READ,
+    P,
+    cluster_of,
+    mariadb_replica,
+    primary,
+    record_of,
+    replica,
+)
 
 UP, A = primary(reading=READ), replica("a")
 DEMOTE, BLOCK = (replace(step, state=StepState.DONE) for step in (demote_step(UP, A), block_step(UP)))
@@ -47,3 +59,10 @@ def test_what_a_rollback_owes(kind: RecoveryKind, steps: tuple[Step, ...], expec
     members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
 
     assert (members[P].owes_writes, members[A.key].role) == expected
+
+
+def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:
+    (step,) = freeze_steps([mariadb_replica("a")], P)
+    result = StepResult(1, StepState.DONE, operations=(StopReplica(Threads.IO, "main"),))
+
+    assert FreezeCommand(step).ended(result, NOW).undo == (StartReplica(Threads.IO, "main"),)

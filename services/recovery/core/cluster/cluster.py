@@ -40,6 +40,7 @@ class Cluster:
         hands_off: Servers that must not be changed, and so are never promoted, with the reason.
         remembered: The state of its durability in the registry; empty = none.
         changed_times: When each server was last changed, claimed, or given another primary, by this node's clock.
+        previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 
@@ -50,6 +51,7 @@ class Cluster:
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
     remembered: DurabilityState = field(default_factory=DurabilityState)
     changed_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
+    previous_readings: Mapping[InstanceKey, Instance] = field(default_factory=dict)
     chosen_standby: str = ""
     adopted: InstanceKey | None = None
     leaving: frozenset[InstanceKey] = frozenset()
@@ -186,6 +188,17 @@ class Cluster:
     def partner(self) -> str:
         """The server UUID of the declared co-primary; empty = none."""
         return "" if self.record is None else self.record.partner
+
+    def is_stray_source(self, source: InstanceKey) -> bool:
+        """Return whether the primary should have no channel from a server: any of the cluster but its co-primary.
+
+        A power cut can restore such a channel after a promotion has removed it. It may deliver the same transactions as
+        an upstream, so no import starts beside it.
+        """
+        record, server = self.record_at(source), self.snapshot.instances.get(source)
+        if record is not None:
+            return record.server_uuid != self.partner
+        return server is not None and server.cluster_id == self.cluster_id
 
     def is_paused(self, now: datetime) -> bool:
         return self.record is not None and self.record.is_paused(now)

@@ -424,10 +424,8 @@ def has_restored_channel(primary: Member, known: DecisionInput) -> bool:
     """A restart has restored its channel from a former primary: a power cut can undo the removal of a channel."""
     channels = primary.reading.channels if primary.reading is not None and primary.has_restarted else ()
     sources = {channel.source for channel in channels}  # Also of a left-over channel, which the start has started.
-    return any(
-        member.key in sources and was_primary(member, known) and member.record.server_uuid != known.cluster.partner
-        for member in known.cluster.others
-    )
+    strays = set(filter(known.cluster.is_stray_source, sources))
+    return any(member.key in strays and was_primary(member, known) for member in known.cluster.others)
 
 
 def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
@@ -435,8 +433,14 @@ def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
     return primary.record.owes_writes
 
 
+def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
+    """A gate or a guard objects to its reopening."""
+    reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
+    return obstacle_of(reopening, known) is not None
+
+
 def has_outdated_record(primary: Member, _: DecisionInput) -> bool:
-    """The record says that it is owed writes, or names transactions that a reset of its binary log has removed."""
+    """The record names transactions that a reset of its binary log has removed."""
     reading = primary.reading
     assert reading is not None
-    return primary.record.owes_writes or (reading.setback is not None and bool(lost_of_record(primary.record, reading)))
+    return reading.setback is not None and bool(lost_of_record(primary.record, reading))

@@ -102,6 +102,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
     Rule(Row.RESTART_CONFIRMED, PRIMARY, RESTARTED, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
     Rule(Row.RECORD_OUTDATED, PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
+    Rule(Row.DEBT_CANCELLED, PRIMARY, SAME, [it.is_owed_writes, it.is_ready, it.cannot_be_reopened], do.confirm),
 )
 """What the record learns from the readings. The tables below see these changes."""
 
@@ -128,6 +129,7 @@ OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.WRITES_CLOSED, PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
     Rule(Row.RESTARTED, PRIMARY, RESTARTED, [it.needs_reopening], do.reopen),
     Rule(Row.WRITES_OWED, PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
+    Rule(Row.FENCE_IN_FLIGHT, PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),
     Rule(Row.REPORTED, PRIMARY, ANY, [it.has_findings], do.follow_findings),
 )
 """The cluster has a primary with all its data, which takes writes unless an operator has closed them."""

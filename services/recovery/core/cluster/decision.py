@@ -60,6 +60,7 @@ class Row(enum.Enum):
     FIRST_CONFIRMED = enum.auto()
     RESTART_CONFIRMED = enum.auto()
     RECORD_OUTDATED = enum.auto()
+    DEBT_CANCELLED = enum.auto()
 
     DEPOSED = enum.auto()
     FENCE_LIFTED = enum.auto()
@@ -80,6 +81,7 @@ class Row(enum.Enum):
     WRITES_CLOSED = enum.auto()
     RESTARTED = enum.auto()
     WRITES_OWED = enum.auto()
+    FENCE_IN_FLIGHT = enum.auto()
     REPORTED = enum.auto()
 
     REWIND = enum.auto()

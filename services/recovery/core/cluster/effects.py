@@ -27,6 +27,8 @@ _REASONS: Final = {
     Row.NOT_COMPARED: "it has the role `{role}`",
     Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
     Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
+    Row.WRITES_OWED: "a recovery has left it read-only",
+    Row.FENCE_IN_FLIGHT: "a statement of a recovery that was not rolled back may still reach it",
     Row.OTHER_WRITER: "another server has the address of the primary",
     Row.OTHER_SERVER: "another server has the address of the primary",
 }
@@ -124,9 +126,9 @@ def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Actio
 
 
 def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Remove a channel that it should not have, and make it writable unless writes are closed."""
+    """End the sessions of earlier recoveries, remove a wrong channel, and make it writable unless writes are closed."""
     if not primary.has_restarted:
-        yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "a recovery has left it read-only")
+        yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
     elif (primary.takes_writes or known.cluster.is_closed) and primary.reading is not None and primary.reading.channels:
         reason = "it has restarted with the channel from its predecessor"
         yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)

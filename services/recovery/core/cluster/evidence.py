@@ -39,13 +39,16 @@ def is_current(finding: Finding, known: DecisionInput) -> bool:
     failed = known.cluster.snapshot.instances.get(finding.instance)
     if primary is not None and primary.has_restarted and failed is not None and not failed.stalled:
         return False  # The finding is about its former process.
-    if failed is None or known.gate_time is None:
+    if failed is None:
         return True
-    probe_times = (failed.reading.last_attempted_check_time, failed.reading.last_checked_time)
-    if max(filter(None, probe_times), default=known.gate_time) < known.gate_time:
+    probe_time = max(
+        filter(None, (failed.reading.last_attempted_check_time, failed.reading.last_checked_time)), default=None
+    )
+    if probe_time is not None and known.gate_time is not None and probe_time < known.gate_time:
         return False
-    # Analysis may not have judged the newer reading yet.
-    return failed.reading.has_failed or failed.stalled or (finding.detect_time or known.now) >= known.gate_time
+    # A reading that ends a failure reaches this service before analysis has judged it.
+    is_judged = (failed.reading.last_seen_time or known.now) <= (finding.detect_time or known.now)
+    return failed.reading.has_failed or failed.stalled or is_judged
 
 
 def witnesses(known: DecisionInput) -> list[Instance]:

@@ -173,6 +173,8 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
             yield replace(subject, process=server.process, position=server.executed_gtid_set, owes_writes=False)
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
             yield from _owed_after_rollback(record, run)
+        elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
+            yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.promoted:
         attached = subject.with_data_of_primary() if run.is_done(StepKind.COMPARE) else subject
         yield replace(attached, role=Role.REPLICA, process=server.process, stop_cause=None)

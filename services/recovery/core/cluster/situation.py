@@ -23,12 +23,13 @@ from services.recovery.core.steps.fence import FenceResult
 from services.recovery.core.steps.operations import apply_all
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Same
-from services.shared.mysql.gtid import GtidSet
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.upstreams import written_by
 
@@ -265,6 +266,21 @@ class Situation:
         """Return a server as if it had executed no imported transactions."""
         has = executed(server) if self.cluster.upstreams or self.primary.upstreams else None
         return server if has is None else replace(server, executed_gtid_set=str(self.without_imports(has)))
+
+    def with_waiting_commits(self, primary: Instance, replica: Instance) -> Instance:
+        """Return a primary as if it had completed the waiting commits that one of its replicas has executed.
+
+        MySQL sends a commit before it is acknowledged, and shows its GTID as executed only afterwards. A replica has
+        no other transactions with the UUID of the primary, unless that has lost some in a restart.
+        """
+        member, has, sent = self.cluster.primary, executed(primary), executed(replica)
+        if member is None or member.has_restarted or primary.setback is not None or self.cluster.is_forked(primary):
+            return primary
+        if not (primary.semi_sync.lacks_replicas and self.cluster.role_of(replica.key) is Role.REPLICA):
+            return primary
+        if not (isinstance(has, MysqlGtidSet) and isinstance(sent, MysqlGtidSet)):
+            return primary
+        return replace(primary, executed_gtid_set=str(has.union(sent.only_uuids([primary.server_uuid]))))
 
     def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
         return [step for step in self.steps if step.kind is kind and step.instance == server.key]

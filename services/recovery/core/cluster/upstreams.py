@@ -45,7 +45,7 @@ def upstream_calls(known: DecisionInput) -> Iterator[Action]:
     """Yield a call for each member whose upstreams are not those of its role, the primary first.
 
     A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.
-    A restored channel of the primary is removed before: it may deliver the same transactions.
+    A restored channel of the primary is removed before: see `Cluster.is_stray_source`.
     """
     upstreams, primary = known.cluster.upstreams, known.primary
     for server in (primary, *known.cluster.responding) if upstreams else ():

@@ -44,8 +44,10 @@ from services.recovery.core.servers.positions import (
     by_position,
     missing,
     own_transactions,
+    parsed,
     read_from,
     received,
+    without,
 )
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
@@ -243,7 +245,7 @@ def _require_no_needless_loss(run: Run, plan: Plan, failures: Failures) -> None:
 
 
 def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
-    """Promote the chosen replica; return None, and add the reason to the failures, if that fails."""
+    """Promote the chosen replica; return None if the choice must be made again, with any reason in the failures."""
     successor, interim = run.successor, run.recovery.interim
     promote, unfrozen = promotion_step(run, run.old_primary), _unfrozen(run)
 
@@ -279,6 +281,8 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
 
     if unfrozen:  # They could reconnect to the old primary, and acknowledge commits that the stated loss omits.
         yield Together(freeze_steps(list(map(run.server, unfrozen)), run.recovery.failed))
+        if _has_received_stated_loss(run):
+            return None
     promoted = yield from execute(promote)
     if promoted.done:
         return promoted
@@ -300,6 +304,13 @@ def _unfrozen(run: Run) -> list[InstanceKey]:
     """Return the replicas whose freeze has left the IO thread running."""
     freezes = {step.instance: step for step in run.recovery.steps if step.kind is StepKind.FREEZE}
     return [key for key, step in freezes.items() if key and step.state is StepState.DONE and step.remaining_statements]
+
+
+def _has_received_stated_loss(run: Run) -> bool:
+    """Return whether the chosen replica has a part of the stated loss by now, from a primary that has returned."""
+    successor, loss = run.successor, run.recovery.loss
+    lost = parsed(successor.flavor, loss.gtid_set) if loss is not None else None
+    return lost is not None and without(lost, received(successor, run.recovery.failed)) != lost
 
 
 def _time_left(run: Run, candidates: Sequence[PromotionCandidate]) -> timedelta | None:

@@ -47,8 +47,10 @@ def fence(run: Run) -> Procedure[FenceResult]:
 def fence_and_compare(run: Run) -> Procedure[None]:
     fenced = yield from fence(run)
     verified = yield from execute(verify_step(run.recovery.successor))
-    fenced = replace(fenced, reading=fenced.reading and run.situation().as_writer(fenced.reading))
-    loss, extra = actual_loss(run.recovery, fenced, verified.reading)
+    situation = run.situation()
+    fenced = replace(fenced, reading=fenced.reading and situation.as_writer(fenced.reading))
+    primary = verified.reading and situation.with_waiting_commits(verified.reading, run.old_primary)
+    loss, extra = actual_loss(run.recovery, fenced, primary)
     run.update(loss=loss, extra=extra)
     yield from check_rows(run)
 

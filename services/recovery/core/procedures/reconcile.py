@@ -16,12 +16,12 @@ from services.recovery.core.model.step import RecoveryState, Step, StepKind, Ste
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.durability import acknowledges, desired, enforced, is_disturbed, why_unattainable
+from services.recovery.core.steps.configure import release_step
 from services.recovery.core.steps.operations import (
     InstallSemiSync,
     Operation,
     Operations,
     PersistOptions,
-    ReleaseCommits,
     SetChannelTimers,
     SetReadOnly,
     SetSemiSync,
@@ -137,7 +137,7 @@ def _steps(situation: Situation) -> Iterator[Step]:
         yield from (_timers_step(server) for server, _ in replicas)
     has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
     if has_enough and primary.semi_sync.source_enabled and has_reconnected and primary.writable:
-        yield _step(primary, "release the commits that wait for an acknowledgement", ReleaseCommits())
+        yield release_step(primary)
     for server, goal in goals if durability is not None else ():
         is_reached = goal.source == bool(server.semi_sync.source_enabled)
         if is_reached and dialect_of(server).persists_variables and (options := _unsaved(situation, server, goal)):

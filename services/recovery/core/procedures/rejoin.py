@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.cluster.cluster import FORKED
-from services.recovery.core.cluster.situation import Situation, instance_of, silence
+from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.procedures.fence import fence_and_compare
@@ -17,11 +17,13 @@ from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
+from services.recovery.core.safety.durability import awaited_servers
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.safety.rewind import needs_row_check
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
+from services.recovery.core.steps.configure import release_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
@@ -69,7 +71,18 @@ def plan_rejoin(situation: Situation) -> Plan:
     if obstacle := why_not_attach(server, primary, situation) or why_data_differs(server, primary, situation):
         return refused(situation, (), *obstacle)
     loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
-    return situation.plan(primary.key, [attach_step(server, primary.key)], loss, followers=(server.key,))
+    steps = [attach_step(server, primary.key)]
+    if _is_last_awaited_replica(server, replace(situation, failed=primary.key)):
+        steps.append(release_step(primary))
+    return situation.plan(primary.key, steps, loss, followers=(server.key,))
+
+
+def _is_last_awaited_replica(server: Instance, of_primary: Situation) -> bool:
+    """Return whether commits wait only for a server that may have received them already, through another source."""
+    primary, waits = of_primary.primary, of_primary.primary.semi_sync
+    is_enough = primary.writable and (waits.clients or 0) + 1 == (waits.wait_for_replica_count or 1)
+    is_indirect = primary.key in sources_above(of_primary.snapshot, server.key) and primary.key not in server.sources
+    return is_enough and is_indirect and any(awaited.key == server.key for awaited in awaited_servers(of_primary))
 
 
 def why_not_attach(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
@@ -106,7 +119,7 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
     known, rebuild = situation.extra, f"`primacy server rebuild {server.key}`"
     if situation.cluster.is_forked(server):
         return PlanRefusal.QUARANTINED, f"{server.key} cannot be compared: {FORKED}; back it up, then {rebuild}"
-    match compare(server, primary):
+    match compare(server, situation.with_waiting_commits(primary, server)):
         case Unknown(why):
             reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
             return PlanRefusal.QUARANTINED, f"{reason} ({why}): {rebuild}"

@@ -52,13 +52,12 @@ def plan_writable(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
     if silent := silence(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    needs_cleanup = (restarted or is_owed) and primary.writable and (primary.channels or primary.is_partly_fenced)
+    needs_cleanup = primary.writable and (is_owed or (restarted and (primary.channels or primary.is_partly_fenced)))
     if primary.read_only is not True and not needs_cleanup:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
     if primary.group is not None:
         reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
-    # A power cut can restore the channel that a promotion has removed. That of the declared co-primary stays.
     sources = [instance_of(situation.snapshot, source) for source in primary.sources]
     partners = (source.key for source in sources if source.server_uuid == situation.cluster.partner != "")
     partner = next(partners, None) if restarted or is_owed else None
@@ -66,7 +65,7 @@ def plan_writable(situation: Situation) -> Plan:
     for source in sources:
         # A silent replica may have been promoted by hand; that matters only while this server takes no writes.
         is_harmless = source.key in situation.cluster.replaced or not silence(source) or primary.writable
-        is_restored = restarted and is_harmless and source.cluster_id == primary.cluster_id and partner is None
+        is_restored = restarted and is_harmless and situation.cluster.is_stray_source(source.key) and partner is None
         if not (is_restored or is_demoted or source.key == partner):
             return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
     operations = (*before_writes(situation, primary), SetReadOnly(False))

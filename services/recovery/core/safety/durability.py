@@ -29,7 +29,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.process import started_after
+from services.shared.topology.process import may_have_started_after, started_after
 from services.shared.topology.server import SemiSync
 from services.shared.topology.value import altered
 
@@ -261,10 +261,17 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
         state.channel.CopyFrom(channel_to_proto(kept))
 
     has_changed = state != cluster.remembered or cluster.acknowledgers - {primary.key} != listed - {primary.key}
-    if has_changed or any(is_disturbed(situation, server) for server in (primary, *replicas.values())):
+    is_outdated = any(is_disturbed(situation, server) for server in (primary, *replicas.values()))
+    if has_changed or is_outdated or is_provisional(state, situation):
         state.read_time.FromDatetime(read_time)
         state.record_version = record_version
     return state
+
+
+def is_provisional(state: DurabilityState, situation: Situation) -> bool:
+    """Return whether a strict state was read so soon after a start that a failover may take it for older than that."""
+    servers = (server for server in (situation.primary, *situation.direct_replicas) if server.reading.last_check_valid)
+    return state.strict and any(may_have_started_after(server, state.read_time.ToDatetime(UTC)) for server in servers)
 
 
 def _is_replicated(situation: Situation) -> bool:

@@ -15,7 +15,7 @@ from functools import reduce
 from typing import Final
 
 from services.recovery.core.cluster.record import MemberRecord
-from services.recovery.core.cluster.situation import Situation, instance_of, is_absent
+from services.recovery.core.cluster.situation import Situation, instance_of, is_absent, silence
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -27,7 +27,16 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
 from services.recovery.core.servers.agents import LogOffer, search_start
-from services.recovery.core.servers.positions import Held, common, empty_set, executed, missing, union, union_all
+from services.recovery.core.servers.positions import (
+    Held,
+    common,
+    empty_set,
+    executed,
+    missing,
+    own_transactions,
+    union,
+    union_all,
+)
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
@@ -37,7 +46,8 @@ from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.process import has_run_for, start_time, started_after
+from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, start_time, started_after
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 _LONGEST: Final = timedelta(days=365)
@@ -59,15 +69,65 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
     if has is None:
         return Loss(LossState.UNKNOWN, "", "the position of the new primary could not be read")
 
+    return _with_contenders(_loss_of_primary(situation, successor, holdings, has), situation, successor, has)
+
+
+def _loss_of_primary(
+    situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held], has: GtidSet
+) -> Loss:
+    """Return the smallest loss that a proof gives; `has` are the transactions of the successor."""
     loss = _loss_by(*_acknowledged(situation, holdings), situation, successor, holdings, has)
+    if loss.state is LossState.BOUNDED and (earlier := _at_previous_reading(situation)) is not None:
+        loss = min(loss, _loss_by(*_acknowledged(earlier, holdings), earlier, successor, holdings, has), key=_size)
     rescue = situation.rescue
     if rescue is None or loss.state is LossState.PROVEN_NONE:
         return loss
     if rescue.offer is not None and type(rescue.logged) is type(has):
         # The log also has commits that were never acknowledged, so semi-sync may prove a smaller loss.
         by_log = _loss_by(*_logged(situation, rescue, rescue.offer), situation, successor, holdings, has, rescue.logged)
-        loss = min(by_log, loss, key=lambda bound: (bound.state is LossState.UNKNOWN, bound.transaction_count or 0))
+        loss = min(by_log, loss, key=_size)
     return replace(loss, proof=f"{loss.proof}; the rescue failed: {rescue.error}") if rescue.error else loss
+
+
+def _size(loss: Loss) -> tuple[bool, int]:
+    return loss.state is LossState.UNKNOWN, loss.transaction_count or 0
+
+
+def _at_previous_reading(situation: Situation) -> Situation | None:
+    """Return the situation without the last position of a silent MariaDB primary; None: that position must count.
+
+    It includes the commits that were still waiting. The proof by semi-sync may begin at an earlier reading instead, if
+    the later one shows that no commit has completed without a replica in between.
+    """
+    last, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
+    if previous is None or last.reading.last_check_valid or situation.fenced is not None:
+        return None
+    if match_readings(previous, last) is not ProcessMatch.SAME:
+        return None
+    count = last.semi_sync.unacknowledged_count
+    if count is None or count != previous.semi_sync.unacknowledged_count:
+        return None
+    reading = replace(last.reading, last_seen_time=previous.reading.last_seen_time)
+    earlier = replace(last, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading)
+    return situation.with_readings([earlier])
+
+
+def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
+    """Return a loss with what clients may have written on other members that were promoted. No proof covers those."""
+    caught_up = replace(successor, executed_gtid_set=str(has))
+    for key in situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
+        contender = instance_of(situation.snapshot, key)
+        if key == successor.key or situation.steps_on(contender, StepKind.PROMOTE):  # See `maybe_promoted`.
+            continue
+        match Unknown(silent) if (silent := silence(contender)) else own_transactions(contender, caught_up):
+            case Has(own):
+                lost = union(_parse_like(own, loss.gtid_set) or own, own)
+                proof = f"{key} may have been promoted, and has {own}, which the new primary lacks"
+                loss = Loss(LossState.UNKNOWN, str(lost), proof, acknowledged=loss.acknowledged)
+            case Unknown(why):
+                proof = f"{key} may have been promoted, and cannot be compared ({why})"
+                loss = Loss(LossState.UNKNOWN, loss.gtid_set, proof, acknowledged=loss.acknowledged)
+    return loss
 
 
 def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tuple[AcknowledgedTransactions, str]:
@@ -208,7 +268,8 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
 
     After a power cut, servers that do not flush each commit prove nothing, but a refusal would save nothing either.
     """
-    holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted}
+    contenders = situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL)
+    holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted, *contenders}
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED

@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from services.recovery.core.model.recovery import SemiSyncSource
-from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.steps.command import Command, DryRun, StepResult
-from services.recovery.core.steps.operations import Operations, SetSemiSync
+from services.recovery.core.steps.operations import Operations, ReleaseCommits, SetSemiSync
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 
@@ -21,6 +21,12 @@ class ConfigureCommand(Command):
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.done(reading=server)
+
+
+def release_step(primary: Instance) -> Step:
+    """Return the step that completes the waiting commits of a primary, once enough replicas acknowledge again."""
+    purpose = "release the commits that wait for an acknowledgement"
+    return step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose=purpose)
 
 
 class SemiSyncCommand(Command):

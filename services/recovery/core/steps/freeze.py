@@ -10,6 +10,7 @@ from typing import Final
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.positions import read_from
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.steps.operations import StartReplica, StopReplica
 from services.recovery.core.steps.sequences import stop_receiving
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -36,6 +37,14 @@ class FreezeCommand(Command):
         assert self.instance is not None
         failed = context.snapshot.instances.get(self.recovery.failed)
         return replace(self, current=is_current(self.instance, failed, context.now))
+
+    def ended(self, result: StepResult, now: datetime) -> Step:
+        """Return the step, whose undo starts the channel that was stopped: it may have had another name in the plan."""
+        step = super().ended(result, now)
+        if result.operations is None or not step.undo:
+            return step
+        starts = (StartReplica(stop.threads, stop.channel) for stop in step.operations_of(StopReplica))
+        return replace(step, undo=tuple(starts))
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.done(reading=server)

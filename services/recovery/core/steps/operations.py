@@ -764,24 +764,15 @@ class KillSessions(Operation, frozen=True):
 
 
 class Kill(Operation, frozen=True):
-    """Kills one session, or only its statement."""
-
-    repeatable: ClassVar[bool] = False
-    connection_id: int
-    whole_session: bool = True
-
-    def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return (f"{'KILL' if self.whole_session else 'KILL QUERY'} {self.connection_id:d}",)
-
-
-class KillEach(Operation, frozen=True):
-    """Kills sessions, also those that follow one which has ended already."""
+    """Kills sessions, or only their statements; also those that follow one which has ended already."""
 
     repeatable: ClassVar[bool] = False
     connection_ids: tuple[int, ...]
+    whole_session: bool = True
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return sql_of(map(Kill, self.connection_ids), dialect)
+        verb = "KILL" if self.whole_session else "KILL QUERY"
+        return tuple(f"{verb} {connection_id:d}" for connection_id in self.connection_ids)
 
 
 class KillIdle(Operation, frozen=True):

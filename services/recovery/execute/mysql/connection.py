@@ -15,7 +15,7 @@ from typing import Final
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.steps.operations import (
     EnableEvent,
-    KillEach,
+    Kill,
     KillIdle,
     Operation,
     PersistOptions,
@@ -169,7 +169,7 @@ class SqlSession(Session):
         if isinstance(operation, SetSemiSync | PersistOptions):
             self._set_variables(statements, guard, bound, within, then_read)
             return
-        if isinstance(operation, KillIdle | KillEach):  # In one round trip: the server may be in another site.
+        if isinstance(operation, KillIdle | Kill):  # In one round trip: the server may be in another site.
             rows_of(self._change(statements, guard, bound, within, then_read))
             self.running = ""
             return

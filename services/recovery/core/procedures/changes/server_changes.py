@@ -187,7 +187,7 @@ def plan_kill(context: ChangeContext) -> ChangePlan:
             "a replica or primacy",
         )
     what = "the session" if context.request.whole_session else "the query"
-    step = change_step(instance, f"end {what} of {session.user}", Kill(number, context.request.whole_session))
+    step = change_step(instance, f"end {what} of {session.user}", Kill((number,), context.request.whole_session))
     return context.plan((step,))
 
 
