@@ -248,7 +248,9 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
         evidence = f"policy requires a fence, but there is no fencing hook on {', '.join(nodes_without_hook)}"
-        yield not_ready("no-fencing-hook", evidence, "configure [[hooks.fence]] there, or do not require a fence")
+        yield not_ready(
+            "no-fencing-hook", evidence, "configure [[hooks.fence]] on every node, or do not require a fence"
+        )
 
 
 def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:
