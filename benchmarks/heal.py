@@ -136,7 +136,9 @@ async def _crash_under_load(primary: LabInstance, agent: Agent | None, writers: 
 
 async def _failed_over(suite: Suite, failed: LabInstance) -> None:
     async def is_replaced() -> bool:
-        return all(entry.endpoint != failed.endpoint for entry in (await suite.node(1).primaries()).values())
+        node = suite.node(1)
+        is_published = all(entry.endpoint != failed.endpoint for entry in (await node.primaries()).values())
+        return is_published and all(recovery.HasField("end_time") for recovery in await node.recoveries())
 
     await eventually(is_replaced, within=_WITHIN_S, retry_on=_RETRIED, message=suite.logs)
 

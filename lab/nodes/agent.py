@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
-import subprocess
-import sys
+import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
 
@@ -78,10 +78,19 @@ class Agent:
 
     async def before_start(self, port: int) -> str:
         """Run what the drop-in runs before a server starts, and return its output."""
-        variables = (f"{FILE_VARIABLE}={self.directory / 'agent.toml'}", f"PYTHONPATH={REPOSITORY}")
-        command = ("env", *variables, sys.executable, "-m", "services.agent.rewind", str(port))
-        ended = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=True)
-        return ended.stdout.strip()
+        variables = {FILE_VARIABLE: str(self.directory / "agent.toml")}
+        with tempfile.TemporaryFile() as output:
+            streams = [output.fileno()] * 3
+            process = ForkedProcess(
+                "services.agent.rewind",
+                variables,
+                self.directory,
+                arguments=[str(port)],
+                streams=streams,
+                namespace=self._namespace,
+            )
+            await asyncio.to_thread(process.wait, 30)
+            return os.pread(output.fileno(), 1 << 16, 0).decode().strip()
 
     def reboot(self) -> None:
         """Kill it, and let its next start see another boot: namespaces share the boot ID of the machine."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import struct
 import sys
 import time
 from collections.abc import Collection
@@ -96,6 +97,9 @@ class Rewind:
                 request.gtid_set = await self._log.find(response.search)
         except (Refused, OSError) as error:
             request.error, self._outcome = str(error), f"no rewind: {error}"
+        except (struct.error, LookupError, ValueError) as error:  # A log without checksums may have anything.
+            request.error = f"the binary log cannot be decoded ({type(error).__name__})"
+            self._outcome = f"no rewind: {request.error}"
         request.clock_ns = boottime_ns()
         await call.write(request)
 
@@ -132,6 +136,8 @@ def _rewind(settings: AgentSettings, arguments: list[str]) -> str:
     with closing(CrashedLog(process, directory, deadline_s)) as log:
         if not log.is_unclosed():
             return "no rewind: the server was shut down normally"
+        for file in settings.tls_files:  # Names the file that is missing.
+            file.read_bytes()
         nodes, rewind = {*settings.node_endpoints, *facts.nodes}, Rewind(log, port, facts.fencing_token)
         return asyncio.run(rewind.run(partial(open_channel, settings=settings), nodes, deadline_s - time.monotonic()))
 

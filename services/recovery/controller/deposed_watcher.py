@@ -149,9 +149,8 @@ class DeposedWatcher:
         if instance.flavor is not Flavor.MARIADB or not self._node.agents.asks_for_rewinds(instance.key):
             return False
         member = Cluster(record.cluster_id, record, self._state.snapshot).member_at(instance.key)
-        return member is not None and not why_no_rewind(
-            member, self._node.policies.policy(record.cluster_id), utc_now()
-        )
+        policy = self._node.policies.policy(record.cluster_id, instance.key)
+        return member is not None and not why_no_rewind(member, policy, utc_now())
 
     async def _await_answer(self, primary: ClusterRecord, instance: Instance, token: int) -> None:
         """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""

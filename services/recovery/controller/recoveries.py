@@ -398,13 +398,14 @@ class Recoveries:
 
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
         node = self._node
+        may_rewind = node.policies.policy(recovery.cluster_id, recovery.failed).rewind
         machine = RecoveryMachine(
             recovery,
             node.apply_timeout,
             node.policies.cluster(recovery.cluster_id, node.state.snapshot),
             self.side_effects(recovery.cluster_id, recovery.failed, recovery.options),
             has_agent=node.agents.watches(recovery.failed),
-            asks_for_rewinds=node.agents.asks_for_rewinds(recovery.failed),
+            asks_for_rewinds=may_rewind and node.agents.asks_for_rewinds(recovery.failed),
         )
         return RecoveryRunner(self._node, machine, guard)
 

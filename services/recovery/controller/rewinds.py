@@ -6,6 +6,7 @@ import asyncio
 from typing import Final
 
 from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.decision import Row
 from services.recovery.core.cluster.member import Member
@@ -35,7 +36,7 @@ class Rewinds:
             if running is None or running.recovery.failed != server or not running.recovery.kind.begins_with_freeze:
                 if reason := why_no_rewind(member, self._node.policies.policy(cluster.cluster_id, server), utc_now()):
                     return reason
-                if not cluster.awaits_reading:
+                if cluster.primary is None or cluster.primary.state is not State.UNREAD:
                     return tail_search(member, cluster)
             await asyncio.sleep(_POLL_S)
 

@@ -24,7 +24,7 @@ def test_executor_of_a_step_is_in_the_module_of_the_same_name() -> None:
 
 def test_steps_without_an_executor_change_no_server_or_are_sent_by_others() -> None:
     others = {kind.value for kind, command in COMMANDS.items() if command not in _EXECUTORS}
-    assert others == {"choose", "lock_out", "verify", "publish", "store", "route", "hook"}
+    assert others == {"choose", "lock_out", "verify", "publish", "store", "route", "hook", "rewind"}
 
 
 @pytest.mark.parametrize("path", sorted(Path(engine.__file__).parent.glob("*.py")), ids=lambda path: path.name)

@@ -73,7 +73,7 @@ class Run:
         read_times: When each was read, unless a step has changed it since.
         rebuild_hook: See `Situation`.
         has_agent: See `Situation`; as it was when this leader began.
-        asks_for_rewinds: The agent of the failed server has reported that each start does.
+        asks_for_rewinds: The agent of the failed server has reported that each start does, and its policy agrees.
         has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
         rescue: See `Situation`.
