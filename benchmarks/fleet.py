@@ -1,17 +1,18 @@
 """A node and a large fleet: `INSTANCES=1000,3000 SECONDS=20 python -m benchmarks.fleet`.
 
 All services run as processes with default settings. The fleet is scripted (see `wire_fleet`): clusters of 3 to 40
-servers in four data centres, whose positions move all the time; one cluster is real. For each size:
+servers in four data centres, whose positions move all the time; two clusters are real. For each size:
 
 - from the start of the node until all primaries are in the directory;
-- then, for `SECONDS`, the processor time of each service, and of the fleet itself, which shares the cores; the age of
-  the readings; resident memory;
+- `kill -9` of one real primary as soon as it is published, while others are not: the outage as below;
+- `REST` seconds later (5), for `SECONDS`, the processor time of each service, and of the fleet itself, which shares
+  the cores; the age of the readings; resident memory. First logins and rehearsals go on for minutes after the start;
 - the number of metric series, for Prometheus;
 - time and lines of `primacy status`, `topology` and `findings`;
-- `kill -9` of the real primary: from the last write that it acknowledged to the first one that its successor did;
+- `kill -9` of the other real primary: from the last write that it acknowledged to the first one that its successor did;
 - one data centre vanishes, a quarter of all servers: how long until the primaries that were there are replaced.
 
-`MODE` is a list of what to measure after the start, all by default: `cost`, `series`, `commands`, `kill`,
+`MODE` is a list of what to measure besides the start, all by default: `early`, `cost`, `series`, `commands`, `kill`,
 `center`.
 """
 
@@ -48,11 +49,12 @@ from services.ctl.output import all_pages
 from services.gateway.metrics import metrics_of
 
 BENCH: Final = "fleet"
-MODES: Final = ("cost", "series", "commands", "kill", "center")
+MODES: Final = ("early", "cost", "series", "commands", "kill", "center")
 _TOPOLOGY: Final = "p -> r1 r2"
 _MEASURED: Final = ("discovery", "analysis", "recovery", "consensus")
 _NICE: Final = 5
 _CALL_S: Final = 20.0
+_TOPOLOGY_CALL_S: Final = 60.0
 _SUCCESSOR_WITHIN_S: Final = 60.0
 _CENTER: Final = 2
 _CENTER_WITHIN_S: Final = 60.0
@@ -95,6 +97,7 @@ class Scene:
     """A node, and what it watches.
 
     Attributes:
+        early: The real cluster whose primary is killed during the start.
         facts: Written into each line of the output.
         metrics: Address of the metrics of each service.
     """
@@ -102,6 +105,7 @@ class Scene:
     node: SuiteNode
     suite: Suite
     real: Fleet
+    early: Fleet
     scripted: ScriptedProcess
     clusters: Sequence[Sequence[str]]
     facts: Mapping[str, object]
@@ -132,7 +136,7 @@ async def measure(instances: int, seconds: float, modes: Sequence[str]) -> None:
     """Measure one size."""
     progress(f"{instances} instances: starting")
     async with scene(instances) as found:
-        if not await measure_start(found, within_s=max(60.0, instances / 100)):
+        if not await measure_start(found, within_s=max(60.0, instances / 100), with_kill="early" in modes):
             progress("not all primaries were published: going on all the same")
         if "cost" in modes:
             await measure_cost(found, seconds)
@@ -141,7 +145,7 @@ async def measure(instances: int, seconds: float, modes: Sequence[str]) -> None:
         if "commands" in modes:
             await measure_commands(found, "quiet")
         if "kill" in modes:
-            await measure_kill(found)
+            await measure_kill(found, found.real, "kill_to_successor_s")
         if "center" in modes:
             await measure_center(found)
 
@@ -152,10 +156,14 @@ async def scene(instances: int) -> AsyncIterator[Scene]:
     clusters = layout(instances)
     with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
         async with Lab() as lab:
-            real = await lab.deploy(_TOPOLOGY)
+            real, early = await lab.deploy(_TOPOLOGY), await lab.deploy(_TOPOLOGY)
             scripted = ScriptedProcess.start(instances, real)
             try:
-                seeds = (real.primary.endpoint, *(f"{cluster[0]}:{PORT}" for cluster in clusters))
+                seeds = (
+                    real.primary.endpoint,
+                    early.primary.endpoint,
+                    *(f"{cluster[0]}:{PORT}" for cluster in clusters),
+                )
                 ports = ports_in_a_row(len(_MEASURED))
                 metrics = {service: f"127.0.0.1:{ports + number}" for number, service in enumerate(_MEASURED)}
                 settings = {f"PRIMACY_{service.upper()}_METRICS_LISTEN": where for service, where in metrics.items()}
@@ -163,29 +171,34 @@ async def scene(instances: int) -> AsyncIterator[Scene]:
                 async with Suite(
                     real, Path(directory), nodes=1, seeds=seeds, settings=settings, default_timers=True
                 ) as suite:
-                    count = sum(map(len, clusters)) + len(real)
-                    facts = {"instances": count, "clusters": len(clusters) + 1}
-                    yield Scene(suite.node(1), suite, real, scripted, clusters, facts, metrics)
+                    count = sum(map(len, clusters)) + len(real) + len(early)
+                    facts = {"instances": count, "clusters": len(clusters) + 2}
+                    yield Scene(suite.node(1), suite, real, early, scripted, clusters, facts, metrics)
             finally:
                 scripted.close()
 
 
-async def measure_start(found: Scene, within_s: float) -> bool:
-    """Measure from the start of the node until all primaries are published."""
-    began, count = time.monotonic(), 0
-    while count < len(found.clusters) + 1 and time.monotonic() - began < within_s:
-        await asyncio.sleep(0.2)
-        try:
-            count = len(await found.primaries())
-        except grpc.aio.AioRpcError:
-            continue
-    found.value("start_to_all_published_s", time.monotonic() - began, published=count)
-    return count == len(found.clusters) + 1
+async def measure_start(found: Scene, within_s: float, *, with_kill: bool) -> bool:
+    """Measure from the start of the node until all primaries are published; return whether they were."""
+    began, count, total = time.monotonic(), 0, len(found.clusters) + 2
+    async with asyncio.TaskGroup() as tasks:
+        while count < total and time.monotonic() - began < within_s:
+            await asyncio.sleep(max(0.2, total / 1000))  # A long list takes processor time from the node.
+            try:
+                primaries = await found.primaries()
+            except grpc.aio.AioRpcError:
+                continue
+            count = len(primaries)
+            if with_kill and found.early.primary.endpoint in primaries.values():
+                with_kill = False
+                tasks.create_task(measure_kill(found, found.early, "early_kill_to_successor_s", published=count))
+        found.value("start_to_all_published_s", time.monotonic() - began, published=count)
+    return count == total
 
 
 async def measure_cost(found: Scene, seconds: float) -> None:
     """Measure what a fleet costs in which nothing fails."""
-    await asyncio.sleep(5)  # The start has ended, not its last consequences.
+    await asyncio.sleep(float(os.environ.get("REST") or "5"))
     processes = {service.label: process.pid for service, process in found.node.processes.items()}
     probing = children_of(processes["discovery"], "probe.worker")
     processes |= {f"probing {number}": pid for number, pid in enumerate(probing, 1)}
@@ -198,6 +211,8 @@ async def measure_cost(found: Scene, seconds: float) -> None:
     for name, pid in processes.items():
         found.value("cpu_percent_of_a_core", used[name] / elapsed * 100, process=name)
         found.value("resident_mb", _resident_mb(pid), process=name)
+    found.value("node_cpu_percent_of_a_core", sum(used[name] for name in node) / elapsed * 100)
+    found.value("node_resident_mb", sum(_resident_mb(processes[name]) for name in node))
     instances = int(str(found.facts["instances"]))
     found.value("cpu_ms_per_instance_and_s", sum(used[name] for name in node) / elapsed / instances * 1000)
     # Not before: a start leaves long intervals between probes, which take ten seconds to shrink.
@@ -221,7 +236,7 @@ async def _metrics(source: str) -> str:
 
 async def _ages_s(found: Scene) -> list[float]:
     request = discovery_pb2.GetTopologyRequest()
-    answer = await found.node.discovery.GetTopology(request, timeout=_CALL_S)
+    answer = await found.node.discovery.GetTopology(request, timeout=_TOPOLOGY_CALL_S)
     now = answer.snapshot.snapshot_time.ToNanoseconds() / 1e9  # Receiving 10,000 instances takes a second.
     return [now - each.reading.last_seen_time.ToNanoseconds() / 1e9 for each in answer.snapshot.instances]
 
@@ -249,21 +264,20 @@ def _run(node: SuiteNode, command: Sequence[str]) -> tuple[float, int, int]:
     return time.monotonic() - began, done.stdout.count("\n"), done.returncode
 
 
-async def measure_kill(found: Scene) -> None:
-    """Measure the failover of the real cluster."""
-    fleet = found.real
+async def measure_kill(found: Scene, fleet: Fleet, metric: str, **facts: object) -> None:
+    """Measure the failover of a real cluster."""
     with Writer((fleet.primary, *fleet.replicas)) as writer:
         await eventually(lambda: writer.count >= 100, within=30)
         fleet.primary.kill()
         try:
             outage = await eventually(lambda: writer.outage(fleet.primary.endpoint), within=_SUCCESSOR_WITHIN_S)
         except AssertionError:
-            found.value("kill_to_successor_s", _SUCCESSOR_WITHIN_S, successor="none")
+            found.value(metric, _SUCCESSOR_WITHIN_S, successor="none", **facts)
             return
     assert outage is not None
     recovery = next(each for each in await found.node.recoveries() if each.instance == fleet.primary.endpoint)
     phases = {each.phase: round(each.elapsed.ToTimedelta().total_seconds(), 3) for each in recovery.phases}
-    found.value("kill_to_successor_s", outage.duration_ns / 1e9, successor="yes", phases=phases)
+    found.value(metric, outage.duration_ns / 1e9, successor="yes", phases=phases, **facts)
 
 
 async def measure_center(found: Scene) -> None:

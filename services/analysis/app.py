@@ -52,7 +52,9 @@ _MOST_REVIEWED: Final = 200
 REVIEW_SLICE: Final = 30
 """The same for checks and conditions, which take up to 0.25 ms per instance."""
 _MOST_PROVED: Final = 500
-"""Instances that are evaluated again each second. All of 3,000 took most of the processor time of analysis."""
+"""Instances that have their turn each second. All of 3,000 took most of the processor time of analysis."""
+_HEALTHY_PROVED_EVERY: Final = 10
+"""An instance that responds and has no problem is evaluated again only in one of this many turns."""
 
 
 class AnalysisApp:
@@ -252,6 +254,7 @@ class AnalysisApp:
     async def _prove(self) -> NoReturn:
         """Once a second, review changed clusters; re-evaluate some of the instances, and correct wrong findings."""
         left: tuple[InstanceKey, ...] = ()
+        round_count = 0
         pass_time = self._clock()
         while True:
             await asyncio.sleep(FULL_PASS_PERIOD_S)
@@ -264,8 +267,11 @@ class AnalysisApp:
                     break
                 self._publish(self._analyst.review(self._clock(), REVIEW_SLICE))
                 await asyncio.sleep(0)
-            left = left or self._analyst.known()
+            if not left:
+                left, round_count = self._analyst.known(), round_count + 1
             now, left = left[:_MOST_PROVED], left[_MOST_PROVED:]
+            if round_count % _HEALTHY_PROVED_EVERY:
+                now = tuple(filter(self._analyst.is_troubled, now))
             for begin in range(0, len(now), FULL_PASS_SLICE):
                 self.prove(now[begin : begin + FULL_PASS_SLICE])
                 await asyncio.sleep(0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable
 from datetime import timedelta
 from typing import Final
 
@@ -47,14 +47,11 @@ class NameRefresher:
         """Resolve host names until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
-                for host in self._topology.names.due(self._hosts(), self._clock.utc_now()):
+                for host in self._topology.names.due(self._topology.host_names, self._clock.utc_now()):
                     if host not in self._probe_calls:
                         self._probe_calls.add(host)
                         tasks.create_task(guarded(self._ask(resolver, host), host))
                 await asyncio.sleep(PERIOD_S)
-
-    def _hosts(self) -> Iterable[str]:
-        return {key.host for key in self._topology.instances}
 
     async def _ask(self, resolver: Resolver, host: str) -> None:
         try:
@@ -137,6 +134,7 @@ class Classifier:
     ) -> None:
         self._settings = settings
         self._classifiers = classifiers
+        self._has_queries = bool(classifiers.static_queries() or classifiers.dynamic_queries())
         self._clock = clock
         self._topology = topology
         self._publisher = publishing
@@ -152,7 +150,9 @@ class Classifier:
 
     def note(self, result: ProbeResult) -> None:
         """Run the due queries on a server whose probe has succeeded."""
-        if self._tasks is None or not isinstance(result.outcome, Instance) or result.depth is ProbeDepth.BURST:
+        if self._tasks is None or not self._has_queries:
+            return
+        if not isinstance(result.outcome, Instance) or result.depth is ProbeDepth.BURST:
             return
         key, now_ns = result.key, result.finished_ns
         if key in self._probe_calls or now_ns < self._paused_ns.get(key, 0):

@@ -97,7 +97,7 @@ class Analyst:
                     return None
                 known = self._view.instances
                 changed = [renewed(known[update.key], update) for update in updates if update.key in known]
-                touched = set(filter(self._depends_on_positions, self._view.renew(changed)))
+                touched = set(filter(self.is_troubled, self._view.renew(changed)))
                 for instance in changed:
                     self._note(instance)
                 self._reviewer.note_moved(instance.cluster_id for instance in changed)
@@ -362,8 +362,8 @@ class Analyst:
         if self.evidence_time is None or time > self.evidence_time:
             self.evidence_time = time
 
-    def _depends_on_positions(self, key: InstanceKey) -> bool:
-        """Return whether newer times and positions can change the verdict on an instance: not while it is healthy.
+    def is_troubled(self, key: InstanceKey) -> bool:
+        """Return whether an instance has failed or has a problem. Only then can times and positions change its verdict.
 
         Whether replicas still receive, and whether a position stands still, matters only for a server that has failed
         or may be locked.

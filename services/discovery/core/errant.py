@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
 from typing import Final
 
 from services.discovery.core.replication_graph import Graph
@@ -24,10 +23,10 @@ from services.shared.mysql.gtid import (
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
+from services.shared.topology.value import Value
 
 
-@dataclass(frozen=True, slots=True)
-class Errant:
+class Errant(Value, frozen=True):
     """The errant transactions of a replica.
 
     Attributes:
@@ -99,8 +98,7 @@ def _subtract(left: GtidSet, right: GtidSet) -> GtidSet:
 _NEVER_READ: Final = "never read: "
 
 
-@dataclass(frozen=True, slots=True)
-class _Read:
+class _Read(Value, frozen=True):
     """The start and end of the last fully successful probe of an instance, in nanoseconds of boot time."""
 
     started_ns: int

@@ -6,13 +6,14 @@ connections distinguishes a saturated server from a dead one.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import GreyState, WriteProbeState
+from services.shared.topology.value import Value
 
 _DISK_FULL: Final = frozenset({28, 1021, 1114})
 """ENOSPC, ER_DISK_FULL, ER_RECORD_FILE_FULL."""
@@ -29,7 +30,7 @@ _RECENT_WEIGHT: Final = 0.3
 _BASELINE_WEIGHT: Final = 0.02
 _ENOUGH_PROBES: Final = 20
 _RISEN: Final = 4
-_NOTICEABLE: Final = timedelta(milliseconds=50)
+_NOTICEABLE_S: Final = 0.05
 """A lower latency is never a problem, even if it was much lower before."""
 _SHOWN_EVERY: Final = timedelta(seconds=60)
 
@@ -66,32 +67,32 @@ def after_write(
     return after if number is not None else replace(after, last_write_time=now, write_latency=latency)
 
 
-@dataclass(frozen=True, slots=True)
-class LatencyTrend:
+class LatencyTrend(Value, frozen=True):
     """The current and the usual latency of probes, as moving averages.
 
     Attributes:
-        recent: Average of the last few probes.
-        baseline: Average of about the last hundred probes.
+        recent_s: Average of the last few probes.
+        baseline_s: Average of about the last hundred probes.
         count: Number of probes.
     """
 
-    recent: timedelta = timedelta()
-    baseline: timedelta = timedelta()
+    recent_s: float = 0.0
+    baseline_s: float = 0.0
     count: int = 0
 
     def after(self, latency: timedelta) -> LatencyTrend:
         """Return the trend after a successful probe."""
+        latency_s = latency.total_seconds()
         if self.count == 0:
-            return LatencyTrend(latency, latency, 1)
-        recent = self.recent + (latency - self.recent) * _RECENT_WEIGHT
+            return LatencyTrend(latency_s, latency_s, 1)
+        recent_s = self.recent_s + (latency_s - self.recent_s) * _RECENT_WEIGHT
         weight = max(_BASELINE_WEIGHT, 1 / (self.count + 1))
-        return LatencyTrend(recent, self.baseline + (latency - self.baseline) * weight, self.count + 1)
+        return LatencyTrend(recent_s, self.baseline_s + (latency_s - self.baseline_s) * weight, self.count + 1)
 
     @property
     def rising(self) -> bool:
         """Whether the latency is much higher than usual."""
-        return self.count >= _ENOUGH_PROBES and self.recent > max(_RISEN * self.baseline, _NOTICEABLE)
+        return self.count >= _ENOUGH_PROBES and self.recent_s > max(_RISEN * self.baseline_s, _NOTICEABLE_S)
 
 
 def grey_state(instance: Instance, writes: GreyState | None, trend: LatencyTrend | None) -> GreyState | None:
@@ -103,7 +104,8 @@ def grey_state(instance: Instance, writes: GreyState | None, trend: LatencyTrend
     if saturated:
         state = replace(state, saturated=True)
     if trend is not None and rising:
-        state = replace(state, recent_latency=_rounded(trend.recent), baseline_latency=_rounded(trend.baseline))
+        recent, baseline = timedelta(seconds=trend.recent_s), timedelta(seconds=trend.baseline_s)
+        state = replace(state, recent_latency=_rounded(recent), baseline_latency=_rounded(baseline))
     return state if state != GreyState() else None
 
 

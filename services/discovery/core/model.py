@@ -15,6 +15,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster
+from services.shared.topology.value import Value
 
 
 class ProbeDepth(enum.Enum):
@@ -45,8 +46,7 @@ class ProbeFailure:
     shutting_down: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class ProbeResult:
+class ProbeResult(Value, frozen=True):
     """The result of one probe.
 
     Attributes:
@@ -69,7 +69,7 @@ class ProbeResult:
     @property
     def latency(self) -> timedelta:
         """The duration of the probe."""
-        return timedelta(microseconds=(self.finished_ns - self.started_ns) / 1000)
+        return timedelta(0, 0, (self.finished_ns - self.started_ns) // 1000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +168,7 @@ class Delta:
         return not self.removed and self.changed.keys() == self.moved
 
     def __bool__(self) -> bool:
-        return any((self.changed, self.removed, self.changed_clusters, self.removed_clusters, self.renewed))
+        return bool(self.changed or self.renewed or self.removed or self.changed_clusters or self.removed_clusters)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,6 @@ others only if these are configured, and otherwise `AUTO`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
@@ -40,7 +39,7 @@ from services.shared.topology.server import (
     SemiSync,
     ServerSettings,
 )
-from services.shared.topology.value import altered
+from services.shared.topology.value import Value, altered
 
 _TRUE: Final = frozenset({"1", "on", "yes", "true"})
 _FALSE: Final = frozenset({"0", "off", "no", "false"})
@@ -249,8 +248,7 @@ _UUID_LENGTH: Final = 36
 _LONGEST_NAME: Final = 255
 
 
-@dataclass(frozen=True, slots=True)
-class ProbeRows:
+class ProbeRows(Value, frozen=True):
     """The rows of the statements of one probe; None = not executed, not permitted, or unchanged.
 
     Attributes:

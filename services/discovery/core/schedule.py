@@ -49,6 +49,9 @@ primary is detected by its closed connections, so this delays only the detection
 MOST_AWAITED_PER_S: Final = 50
 """Members that do not respond are probed without backoff, because one that starts writable is a second writer until it
 is read. They share this number of probes per second; with more of them, their interval grows up to the backoff."""
+_BATCH, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
+"""In a fleet of at least this size, a smaller batch of probes is filled with those that are due within this time.
+Probes cost less together than after a wake-up each. None starts later because of this."""
 _DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
 _FEW: Final = 50
 """Minimum fleet size for this calculation, because a single late probe would weigh too much in a smaller fleet."""
@@ -187,6 +190,11 @@ class Schedule:
             if key not in due:
                 due[key] = None
                 room -= 1
+        if due and len(self._due_ns) >= _BATCHED_FLEET:
+            most = min(_BATCH, len(due) + room)
+            for heap in (primaries, others):
+                while len(due) < most and (key := self._pop_due(heap, now_ns + _EARLY_NS)) is not None:
+                    due[key] = None
         return list(due)
 
     def _pop_due(self, heap: _Heap, now_ns: int) -> InstanceKey | None:
@@ -195,8 +203,11 @@ class Schedule:
 
     def next_due_ns(self, *, room: bool = True) -> int | None:
         """Return when the next instance is due, None if there is none; without `room`, only primaries count."""
-        heaps = self._heaps if room else self._heaps[1:]
-        return min((due_ns for heap in heaps if (due_ns := self._first_ns(heap)) is not None), default=None)
+        others, primaries = self._heaps
+        other_ns, primary_ns = self._first_ns(others) if room else None, self._first_ns(primaries)
+        if other_ns is None or primary_ns is None:
+            return primary_ns if other_ns is None else other_ns
+        return min(other_ns, primary_ns)
 
     def _first_ns(self, heap: _Heap) -> int | None:
         while heap and self._due_ns.get(heap[0][1]) != heap[0][0]:  # It was rescheduled or removed.

@@ -45,7 +45,7 @@ from services.discovery.core.setbacks import may_be_set_back, setback_of
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry, scopes_of
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
 from services.shared.topology.role import Role
@@ -87,12 +87,13 @@ class Topology:
         self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
         self._left_over = LeftOverChannels(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
+        self._by_name: dict[str, dict[InstanceKey, None]] = {}  # The instances whose host is no address.
         self._read: dict[InstanceKey, None] = {}  # The instances that were read, the oldest reading first.
         self._clusters = Clusters(self._membership, self._annotations, self.instances)
         for instance in remembered.instances:
             self._graph.put(instance)
             self._membership.enter(instance.key, instance.cluster_id)
-            self.instances[instance.key] = instance
+            self._enter(instance)
             self._read[instance.key] = None
             self._annotations.remember(instance)
         self._with_stored_site = {instance.key for instance in remembered.instances if instance.data_center}
@@ -105,10 +106,22 @@ class Topology:
         """The published state of all clusters, by id."""
         return self._clusters.all
 
+    @property
+    def host_names(self) -> Collection[str]:
+        """The hosts of all instances, except IP addresses."""
+        return self._by_name.keys()
+
+    def _enter(self, instance: Instance) -> None:
+        """Add an instance, unless its endpoint is known."""
+        key = instance.key
+        self.instances.setdefault(key, instance)
+        if not is_address(key.host):
+            self._by_name.setdefault(key.host, {})[key] = None
+
     def apply(self, result: ProbeResult) -> Delta:
         """Apply the result of a probe; an unknown endpoint becomes known."""
         key, now = result.key, result.finish_time
-        old = self.instances.get(key, Instance(key))
+        old = self.instances.get(key) or Instance(key)
         if isinstance(result.outcome, ProbeFailure):
             reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
@@ -210,7 +223,7 @@ class Topology:
     def note_name(self, host: str, answer: LookupResult, now: datetime) -> Delta:
         """Record the DNS result of a host."""
         self.names.note(host, answer, now)
-        named = [key for key in self.instances if key.host == host]
+        named = list(self._by_name.get(host, ()))
         for key in named:
             self._note_where(key)
         return self._publish(named, now)
@@ -269,6 +282,10 @@ class Topology:
         old = self.instances.pop(key, None)
         if old is None:
             return Delta()
+        if (named := self._by_name.get(key.host)) is not None:
+            del named[key]
+            if not named:
+                del self._by_name[key.host]
         affected = {*self._graph.tree(key).depths, *self._graph.known_under(old.server_uuid)} - {key}
         left = self._membership.forget(key)
         self._graph.remove(key)
@@ -348,7 +365,7 @@ class Topology:
             known = self.instances[old]
             self._membership.enter(key, known.cluster_id)
             self._annotations.remember(altered(known, key=key, data_center=self.classification(old).data_center or ""))
-            self.instances[key] = Instance(key, first_seen_time=known.first_seen_time, setback=known.setback)
+            self._enter(Instance(key, first_seen_time=known.first_seen_time, setback=known.setback))
 
     def has_replicas(self, key: InstanceKey) -> bool:
         """Return whether any known instance replicates from an endpoint."""
@@ -416,7 +433,7 @@ class Topology:
             self._graph.put(instance)
             moved |= {key, *self._graph.tree(key).depths, *self._graph.replicas(key), *self._graph.group_members(key)}
             moved |= self._graph.known_under(instance.server_uuid)
-            self.instances.setdefault(key, Instance(key))
+            self._enter(Instance(key))
         else:
             self._graph.renew(instance)
         moved |= self._left_over.take((key,))
@@ -440,7 +457,7 @@ class Topology:
         twins = self._graph.known_under(old.server_uuid) if old is not None else frozenset()
         self._graph.put(instance)
         twins |= self._graph.known_under(instance.server_uuid)
-        self.instances.setdefault(key, Instance(key))
+        self._enter(Instance(key))
         places = {key, *twins, *(() if old is None else old.sources)} & self.instances.keys()
         touched = self._membership.place(places)
         if moved := self._left_over.take((key,)):

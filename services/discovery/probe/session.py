@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -53,7 +53,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import FailureKind, ReadingGap, SuspicionCause
 from services.shared.topology.server import WaitCause
-from services.shared.topology.value import altered
+from services.shared.topology.value import Value, altered
 
 log = logging.getLogger(__name__)
 
@@ -94,8 +94,7 @@ _KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits"}
 """Results that are cached in parsed form for the next probe; rarely read ones would only use memory."""
 
 
-@dataclass(frozen=True, slots=True)
-class ServerReading:
+class ServerReading(Value, frozen=True):
     """The result of reading a server.
 
     Attributes:
@@ -283,8 +282,8 @@ class Session:
             seen = self._observed(dialect, rows, deep=deep)
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
-        seen = self._writes.observe(seen, events, self._clock.utc_now())
-        seen = self._commits.observe(self._last, seen, cause, activity, self._clock.utc_now())
+        now = self._clock.utc_now()
+        seen = self._commits.observe(self._last, self._writes.observe(seen, events, now), cause, activity, now)
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         if _size_without_sets(rows, seen) > _MAX_BYTES // 4:
             _check_size(seen)

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import threading
 from collections.abc import Awaitable, Callable
+from itertools import starmap
 from typing import Final, NoReturn
 
 from primacy.consensus.v1 import registry_pb2 as pb
@@ -21,8 +22,10 @@ from services.shared.topology.key import InstanceKey
 log = logging.getLogger(__name__)
 
 _IDLE_S: Final = 1.0
-_PAUSE_S: Final = 0.1
-"""Between two writes: the pins of a new fleet of thousands of servers must not delay the entries of a failover."""
+_AT_ONCE: Final = 8
+"""Pins that are written together, so that consensus can store and announce them together."""
+_PAUSE_S: Final = 0.5
+"""Between two batches: the pins of a new fleet of thousands of servers must not delay the entries of a failover."""
 
 
 class ServerKeys:
@@ -73,13 +76,16 @@ class ServerKeys:
             await asyncio.sleep(_IDLE_S)
             with self._lock:
                 unwritten = list(self._local.items())
-            for server, fingerprint in unwritten:
-                if self._local.get(server) != fingerprint:
-                    continue
-                try:
-                    await self._write(server, fingerprint)
-                except (JournalRefused, JournalUnavailable) as error:  # Usually, another node was first.
-                    log.debug("recovery.key_not_written", extra={"instance": str(server), "problem": str(error)})
-                else:
-                    log.info("recovery.key_pinned", extra={"instance": str(server), "fingerprint": fingerprint})
+            for begin in range(0, len(unwritten), _AT_ONCE):
+                await asyncio.gather(*starmap(self._write_pin, unwritten[begin : begin + _AT_ONCE]))
                 await asyncio.sleep(_PAUSE_S)
+
+    async def _write_pin(self, server: InstanceKey, fingerprint: str) -> None:
+        if self._local.get(server) != fingerprint:
+            return
+        try:
+            await self._write(server, fingerprint)
+        except (JournalRefused, JournalUnavailable) as error:  # Usually, another node was first.
+            log.debug("recovery.key_not_written", extra={"instance": str(server), "problem": str(error)})
+        else:
+            log.info("recovery.key_pinned", extra={"instance": str(server), "fingerprint": fingerprint})

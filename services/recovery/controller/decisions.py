@@ -49,6 +49,7 @@ class Decisions:
     """Calls `decide` for the clusters that this node knows.
 
     Attributes:
+        count: How often a cluster was decided.
         row_counts: How often each row has applied.
     """
 
@@ -68,6 +69,7 @@ class Decisions:
         self._answers: dict[InstanceKey, Instance] = {}
         self._settled: dict[str, tuple[int, int]] = {}
         self._since: dict[tuple[InstanceKey, BlockerKind], datetime] = {}
+        self.count = 0
         self.row_counts = Counter[Row]()
 
     def note_answer(self, server: Instance) -> None:
@@ -127,6 +129,7 @@ class Decisions:
             return []
 
     def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
+        self.count += 1
         state, known = self._state, self._known_about(cluster_id, is_drifting=is_drifting)
         try:
             decision = decide(known)

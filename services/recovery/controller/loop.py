@@ -59,7 +59,13 @@ _SKIPPING_S: Final = 0.5
 """How long a follower decides nothing after a failover has begun."""
 _MOST_PUBLISHING: Final = 16
 """Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each
-would be repeated only after a pause. After a start, thousands are due at once."""
+would be repeated only after a pause."""
+_MOST_PUBLISHING_FIRST: Final = 12
+"""How many of these may be the first of their clusters. After a start, thousands are due at once."""
+_FIRST_PUBLICATION_PAUSE_S: Final = 1.0
+"""How long such a publication waits for a failover: it changes every member, in each service, ahead of the failure."""
+_SURVEY_PAUSE_S: Final = 0.02
+"""During a failover, the pause between two slices of a survey that has only clusters without findings left."""
 
 
 class RecoveryApp:
@@ -92,8 +98,10 @@ class RecoveryApp:
         self._skipping_since_s: float | None = None
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
+        self._publishing_first = asyncio.Semaphore(_MOST_PUBLISHING_FIRST)
+        self._recording: set[str] = set()
+        """Clusters whose work is no recovery, but only changes their record."""
         self._handled_findings: dict[InstanceKey, Finding] = {}
-        self._judgements = 0
         self._retry_s = 0.0
         self._urgent: dict[str, None] = {}
         """Clusters that are decided before the next survey."""
@@ -131,16 +139,7 @@ class RecoveryApp:
             self.node.lease.schedule_release()
         everything = self._pace.is_due
         self._pace.begin()
-        self._is_crowded = False
-        if self._state.ready and self.node.may_act:
-            self._recoveries.check_returned_primaries()
-            for record in self._state.open_records():
-                if self._may_begin(record.recovery.cluster_id):
-                    self._begin(record.recovery.cluster_id, partial(self._recoveries.resume, record))
-            if not everything and monotonic_s() >= self._retry_s and (failures := self._unanswered_failures()):
-                self._urgent |= failures
-                self._retry_s = monotonic_s() + _RETRY_PAUSE_S * len(failures)
-            await self._act_on_news()
+        await self._do_urgent_work(with_retries=not everything)
         if everything:
             try:
                 await self._survey()
@@ -148,6 +147,20 @@ class RecoveryApp:
                 log.exception("recovery.survey_failed")
             self._pace.end()
         return everything
+
+    async def _do_urgent_work(self, *, with_retries: bool) -> None:
+        """Do what must not wait for a survey; `with_retries`: also decide again about unanswered failures."""
+        self._is_crowded = False
+        if not (self._state.ready and self.node.may_act):
+            return
+        self._recoveries.check_returned_primaries()
+        for record in self._state.open_records():
+            if self._may_begin(record.recovery.cluster_id):
+                self._begin(record.recovery.cluster_id, partial(self._recoveries.resume, record))
+        if with_retries and monotonic_s() >= self._retry_s and (failures := self._unanswered_failures()):
+            self._urgent |= failures
+            self._retry_s = monotonic_s() + _RETRY_PAUSE_S * len(failures)
+        await self._act_on_news()
 
     def _unanswered_failures(self) -> dict[str, None]:
         """Return the clusters whose primary has just failed, and in which this leader runs nothing.
@@ -179,7 +192,6 @@ class RecoveryApp:
 
     async def _act_on_news(self) -> None:
         """Decide about the clusters with a new finding or answer, and about those that had to wait for a slot."""
-        self._judgements = self._state.judgements
         before, self._handled_findings = self._handled_findings, dict(self._state.findings)
         new = (finding for key, finding in self._handled_findings.items() if before.get(key) is not finding)
         called = sorted((finding for finding in new if finding.recovery is not None), key=urgency)
@@ -187,7 +199,8 @@ class RecoveryApp:
         for cluster_id in due:
             if self.node.may_act:
                 self._step(cluster_id)
-                await self._pace.yield_to_loop()
+                if self._pace.must_yield:
+                    await self._pace.yield_to_loop()
 
     def _note_answer(self, server: Instance) -> None:
         self.decisions.note_answer(server)
@@ -229,8 +242,10 @@ class RecoveryApp:
         if cluster_id in self._recoveries.clusters:
             return False
         record = self._state.primaries.get(cluster_id)
+        if decision.publish is not None and record is None:
+            return self._start_recording(cluster_id, partial(self._publish_first, cluster_id))
         if decision.publish is not None:
-            return self._recoveries.start(cluster_id, partial(self.publish, cluster_id, record, decision.publish))
+            return self._start_recording(cluster_id, partial(self.publish, cluster_id, record, decision.publish))
         if (action := decision.procedure) is not None:
             finding, context = action.finding, self._gate_context(action.finding)
             recovery = recovery_of_action(self.node, action, passed_gates(finding, context, gates_of(action)))
@@ -243,9 +258,20 @@ class RecoveryApp:
             return False
         # Consensus ignores a note that contradicts another record; it must not be sent again and again.
         change = record.version, decision.notes, decision.removed, decision.upstreams
-        return self._noted.get(cluster_id) != change and self._recoveries.start(
+        return self._noted.get(cluster_id) != change and self._start_recording(
             cluster_id, partial(self._note, record, decision)
         )
+
+    def _start_recording(self, cluster_id: str, write: Work) -> bool:
+        async def work() -> None:
+            try:
+                await write()
+            finally:
+                self._recording.discard(cluster_id)
+
+        if is_started := self._recoveries.start(cluster_id, work):
+            self._recording.add(cluster_id)
+        return is_started
 
     def _block_period(self, cluster_id: str) -> timedelta:
         return self._policies.policy(cluster_id).block_period
@@ -274,7 +300,8 @@ class RecoveryApp:
         self._deposed_watcher.update()
         waits = []
         for cluster_id in self.decisions.unsettled():
-            await self._yield_to_new_findings()
+            if self._pace.must_yield:
+                await self._yield_to_failovers(cluster_id)
             waits += self._step(cluster_id)
         if self._state.leadership.local:
             self._note_unpublished()
@@ -288,18 +315,25 @@ class RecoveryApp:
         """The blockers of the last survey on which writes or a failover depend."""
         return [wait.blocked for wait in self.waits if wait.is_alarm]
 
-    async def _yield_to_new_findings(self) -> None:
-        """Let other tasks run between two pieces of a survey; findings that arrived meanwhile are handled first."""
-        await self._pace.yield_to_loop()
-        if self._judgements != self._state.judgements and self._state.ready and self.node.may_act:
-            self._is_crowded = False
-            await self._act_on_news()
+    async def _yield_to_failovers(self, next_cluster_id: str) -> None:
+        """Let other tasks run between two slices of a survey, which may take seconds; then do what cannot wait."""
+        may_pause = not self.decisions.has_findings(next_cluster_id) and self._state.is_failing_over(utc_now())
+        await self._pace.yield_to_loop(_SURVEY_PAUSE_S if may_pause else 0.0)
+        await self._do_urgent_work(with_retries=True)
 
     def _note_unpublished(self) -> None:
         """Log why clusters have no primary in the directory, where applications look it up."""
         reasons = why_unpublished(self._state.snapshot, self._state.primaries, may_publish=self.node.may_act)
         if self._unpublished.due(reasons, utc_now()):
             log.info("recovery.not_published", extra={"clusters": sum(reasons.values()), "reasons": dict(reasons)})
+
+    async def _publish_first(self, cluster_id: str) -> None:
+        """Publish a new cluster in its turn, by the readings of that moment."""
+        async with self._publishing_first:
+            if self._state.is_failing_over(utc_now()):
+                await asyncio.sleep(_FIRST_PUBLICATION_PAUSE_S)
+            if cluster_id not in self._state.primaries and (writer := self.decisions.decision_for(cluster_id).publish):
+                await self.publish(cluster_id, None, writer)
 
     async def publish(self, cluster_id: str, record: ClusterRecord | None, writer: Instance) -> None:
         """Record a writer as the primary without a recovery; does nothing without the lease."""
@@ -379,5 +413,6 @@ class RecoveryApp:
         return closed_gates(dead, self._gate_context(dead, with_brake=False))
 
     def _paused_until(self) -> datetime | None:
-        begun = sum(1 for cluster in self._recoveries.clusters if self._state.open_record(cluster) is None)
+        recovering = (cluster_id for cluster_id in self._recoveries.clusters if cluster_id not in self._recording)
+        begun = sum(self._state.open_record(cluster_id) is None for cluster_id in recovering)
         return self._policies.brake.until(self._state.records.values(), utc_now(), begun)

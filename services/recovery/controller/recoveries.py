@@ -489,13 +489,16 @@ class SurveyPace:
     def begin(self) -> None:
         self._begun_s, self._worked_s = monotonic_s(), 0.0
 
-    async def yield_to_loop(self) -> None:
-        """Let other tasks run if this check has not done so recently; call it between any two pieces of work."""
-        worked_s = monotonic_s() - self._begun_s
-        if worked_s >= _SLICE_S:
-            self._worked_s += worked_s
-            await asyncio.sleep(0)
-            self._begun_s = monotonic_s()
+    @property
+    def must_yield(self) -> bool:
+        """Whether this check has not let other tasks run recently; ask between any two pieces of work."""
+        return monotonic_s() - self._begun_s >= _SLICE_S
+
+    async def yield_to_loop(self, pause_s: float = 0.0) -> None:
+        """Let other tasks run; that time does not count as part of the check."""
+        self._worked_s += monotonic_s() - self._begun_s
+        await asyncio.sleep(pause_s)
+        self._begun_s = monotonic_s()
 
     def end(self) -> None:
         """End a check; the next one is due after a pause."""

@@ -31,6 +31,7 @@ from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
+from services.shared.topology.value import altered
 
 T = TypeVar("T")
 
@@ -83,8 +84,10 @@ class NodeState:
     _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
     _open: set[str] = field(default_factory=set, repr=False)
     _versions: Counter[str] = field(default_factory=Counter, repr=False)
+    _repeated_failures: Counter[str] = field(default_factory=Counter, repr=False)
     _gate_times: dict[str, datetime] = field(default_factory=dict, repr=False)
     _cluster_ids: dict[str, str] = field(default_factory=dict, repr=False)
+    _with_subclusters: dict[str, None] = field(default_factory=dict, repr=False)
     _time: datetime = field(default=_EVER, repr=False)
     _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
 
@@ -111,6 +114,13 @@ class NodeState:
         It covers the instances, the published primary, the begin and end of recoveries, and the registry.
         """
         return self._versions[_WHOLE], self._versions[cluster_id]
+
+    def shape_version_of(self, cluster_id: str) -> tuple[int, int]:
+        """Return a version like `version_of`, except that a probe which fails like the last one does not increase it.
+
+        Decisions wait for such probes. The verdict on health does not, and a server that is down has one each second.
+        """
+        return self._versions[_WHOLE], self._versions[cluster_id] - self._repeated_failures[cluster_id]
 
     def note_time(self, now: datetime) -> None:
         """Increase the versions of clusters in which a downtime or a pause has begun or ended."""
@@ -171,8 +181,15 @@ class NodeState:
         removed_clusters: Collection[str],
     ) -> None:
         changed = tuple(instances)
-        before = map(self._topology.instance, (*removed, *(instance.key for instance in changed)))
-        self._versions.update({server.cluster_id for server in (*before, *changed) if server is not None})
+        removals = [(self._topology.instance(key), None) for key in removed]
+        touched, reshaped = set[str](), set[str]()
+        for before, after in (*removals, *((self._topology.instance(server.key), server) for server in changed)):
+            cluster_ids = {server.cluster_id for server in (before, after) if server is not None}
+            touched |= cluster_ids
+            if before is None or after is None or not _fails_alike(before, after):
+                reshaped |= cluster_ids
+        self._versions.update(touched)
+        self._repeated_failures.update(touched - reshaped)
         self._keep_previous_readings(changed)
         for key in removed:
             self.previous_readings.pop(key, None)
@@ -267,7 +284,8 @@ class NodeState:
 
     def with_subcluster(self, name: str) -> ClusterRecord | None:
         """Return the record that has a subcluster with this name."""
-        return next((record for record in self.primaries.values() if name in record.subclusters), None)
+        records = filter(None, map(self.primaries.get, self._with_subclusters))
+        return next((record for record in records if name in record.subclusters), None)
 
     def cluster_or_standby(self, name: str) -> str:
         """Return the ID of a cluster like `cluster_of`, or given the name of one of its standbys.
@@ -297,6 +315,8 @@ class NodeState:
                 self._versions[primary.cluster_id] += known != primary
                 self.primaries[primary.cluster_id] = primary
                 self._cluster_ids.update((member.server_uuid, primary.cluster_id) for member in primary.members)
+                if primary.subclusters:
+                    self._with_subclusters[primary.cluster_id] = None
                 if known is not None:
                     self._note_new_record(known, primary)
 
@@ -417,6 +437,15 @@ class ClusterCache(Generic[T]):
 
     def _is_recent(self, time: datetime, now: datetime) -> bool:
         return timedelta() <= now - time < self._longest
+
+
+def _fails_alike(before: Instance, after: Instance) -> bool:
+    """Return whether two states of a failed server differ only in the times of its last probe."""
+    old, new = before.reading, after.reading
+    redated = altered(
+        old, last_attempted_check_time=new.last_attempted_check_time, last_checked_time=new.last_checked_time
+    )
+    return old.has_failed and old.succeeded is new.succeeded and altered(before, reading=redated) == after
 
 
 def _names_in(recovery: Recovery) -> set[str | InstanceKey]:

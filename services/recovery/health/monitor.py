@@ -1,13 +1,16 @@
 """Keeps the verdict on health up to date; the rules are in the other modules of this package.
 
-A cluster is assessed when its evidence changes, and in turns, because gates open and alarms begin without an event.
-An assessment is cheap. A rehearsal takes milliseconds, so rehearsals have a budget of CPU time and pause for failovers.
-A cluster that waits for its rehearsal is not ready.
+A cluster is assessed when its evidence changes, and at its deadline, because gates open and alarms begin without an
+event. New positions are no evidence. A rehearsal takes milliseconds, so rehearsals have a budget of CPU time and pause
+for failovers. A cluster that waits for its rehearsal is not ready. Rehearsals for advice have a budget of their own,
+for the time in which they block the event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
+import enum
+import heapq
 import logging
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
@@ -29,6 +32,7 @@ from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.health import readiness
 from services.recovery.health.agents import Reports, agent_problems, agents_summary
+from services.recovery.health.budget import BURST_S, Budget
 from services.recovery.health.group import GroupView, group_conditions, not_ready
 from services.recovery.health.lag_history import LagHistory, highest_lag
 from services.recovery.health.readiness import DryRun
@@ -63,11 +67,22 @@ _TICK_S: Final = 0.5
 _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
-_CPU_SHARE, _CPU_BURST_S = 0.05, 0.5
-"""The budget of rehearsals: their share of a core, and the most that can be saved up."""
+_PAUSE_IN_FAILOVER_S: Final = 0.03
+"""The pause after such a slice while a failover is running; otherwise it is as long as the slice."""
 _REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
-"""Interval of rehearsals while only positions change: the least one, and that of a large fleet."""
+"""Least interval of rehearsals while only positions change: in a small fleet, and in a large one."""
 _MOST_UNREAD: Final = 120
+
+
+class _Interval(float, enum.Enum):
+    """The longest time in seconds for which an assessment stands while its evidence does not change."""
+
+    CHANGING = 0.0
+    """Until the next tick: an alarm is about to begin, or the story counts seconds or steps."""
+    TROUBLED = 5.0
+    """A hold may end, or a drain become overdue."""
+    HEALTHY = 50.0
+    """The history of the lag needs a sample in each minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,11 +93,22 @@ class _SharedEvidence:
     obstacles: Sequence[Condition] = ()
     observers: Sequence[Observer] = ()
     nodes_without_fencing_hook: Sequence[str] = ()
+    is_ready: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Assessed:
+    """The evidence of an assessment, since when it is unchanged, and the deadline; times are monotonic."""
+
+    evidence: object
+    since_s: float
+    interval: _Interval
+    due_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class _Outline:
-    """The part of a cluster that a further failed probe of a server does not change."""
+    """The part of a cluster whose change voids even the last rehearsal of one with a server down."""
 
     primary: InstanceKey
     down: tuple[InstanceKey, ...]
@@ -105,6 +131,7 @@ class HealthMonitor:
 
     Attributes:
         clusters: By ID. They change together with `fleet`, and with the message to watchers.
+        assessment_count, rehearsal_count: How often a cluster was assessed, and its failover rehearsed.
     """
 
     def __init__(self, app: RecoveryApp, view: Callable[[], GroupView], now: Callable[[], datetime] = utc_now) -> None:
@@ -114,9 +141,12 @@ class HealthMonitor:
         self._now = now
         self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
         self.clusters: dict[str, pb.ClusterHealth] = {}
+        self.assessment_count = self.rehearsal_count = 0
         self._watchers = Watchers[pb.WatchHealthResponse](_MOST_UNREAD)
         self._refreshing = asyncio.Lock()
         self._shared = _SharedEvidence()
+        self._of_group: tuple[Sequence[Condition], Sequence[Condition]] = (), ()
+        """The last conditions of the group, without and with their transition times."""
         self._logins: Mapping[str, Condition] = {}
         self._rebuild_obstacles: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
@@ -124,21 +154,23 @@ class HealthMonitor:
         """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
         self._waits: Mapping[str, Sequence[Wait]] = {}
         self._unadvised: dict[str, None] = {}
-        """Clusters whose advice was not rehearsed, because a failover was running."""
+        """Clusters whose advice was not rehearsed, because a failover was running or the budget was spent."""
+        self._rejoining: dict[str, tuple[object, Sequence[InstanceKey]]] = {}
+        """The servers whose rejoin has passed its last rehearsal, with the version of their cluster."""
         self._agents: Mapping[str, Reports] = {}
         self._routes: Mapping[str, Sequence[RouterReport]] = {}
-        self._assessed: dict[str, object] = {}
-        """The evidence of the last assessment of each cluster, oldest first."""
+        self._assessed: dict[str, _Assessed] = {}
+        """The last assessment of each cluster, oldest first."""
         self._rehearsed: dict[str, _Rehearsed] = {}
         self._lags = defaultdict[str, LagHistory](LagHistory)
         self._waiting: dict[str, None] = {}
         """Clusters that wait for a rehearsal, longest first."""
-        self._budget_s, self._budget_time_s = _CPU_BURST_S, monotonic_s()
+        self._rehearsal_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
 
     async def run(self) -> NoReturn:
         """Refresh the verdict until cancelled."""
         while True:
-            await self.refresh()
+            await self.refresh(is_requested=False)
             self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet))
             await asyncio.sleep(_TICK_S)
 
@@ -175,41 +207,46 @@ class HealthMonitor:
     def end_watches(self) -> None:
         self._watchers.end()
 
-    async def refresh(self) -> None:
-        """Bring the verdict up to date with everything that this node knows."""
+    async def refresh(self, *, is_requested: bool = True) -> None:
+        """Bring the verdict up to date with everything that this node knows.
+
+        Args:
+            is_requested: A client waits for it. Then a few clusters are assessed before their deadlines, and with
+                advice whatever the budget is: in a small fleet, these are all.
+        """
         async with self._refreshing:
             try:
-                await self._refresh()
+                await self._refresh(list(islice(self._assessed, _TURNS_PER_TICK)) if is_requested else ())
             except Exception:  # Metrics and messages must not keep showing the last verdict.
                 self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
                 raise
 
-    async def _refresh(self) -> None:
+    async def _refresh(self, requested: Sequence[str]) -> None:
         state = self._state
         state.note_time(self._now())
         topology = self._app.node.policies.topology()
         conditions = self._assess_group(topology)
         evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in topology.clusters.items()}
-        affected = (cluster_id for cluster_id in evidence if evidence[cluster_id] != self._assessed.get(cluster_id))
-        due = [cluster_id for cluster_id in dict.fromkeys((*self._turns(), *affected)) if cluster_id in evidence]
+        unchanged = {key: last for key, last in self._assessed.items() if last.evidence == evidence.get(key)}
+        affected = (cluster_id for cluster_id in evidence if cluster_id not in unchanged)
+        due = [key for key in dict.fromkeys((*requested, *self._turns(), *affected)) if key in evidence]
 
         changed, slice_start_s = [], monotonic_s()
         for cluster_id in due:
-            health = self._assess(topology.clusters[cluster_id], topology)
+            budget = Budget(monotonic_s) if cluster_id in requested else self._advice_budget
+            health = self._assess(topology.clusters[cluster_id], topology, budget)
             if health != self.clusters.get(cluster_id):
                 changed.append(health)
             if monotonic_s() - slice_start_s > _SLICE_S:
-                await asyncio.sleep(_SLICE_S)
+                await asyncio.sleep(_PAUSE_IN_FAILOVER_S if state.is_failing_over(self._now()) else _SLICE_S)
                 slice_start_s = monotonic_s()
 
         removed = sorted(self.clusters.keys() - evidence.keys())
         for cluster_id in removed:
-            for table in (self.clusters, self._assessed, self._rehearsed, self._waiting, self._unadvised, self._lags):
-                table.pop(cluster_id, None)
-        for cluster_id in due:
-            self._assessed.pop(cluster_id, None)
-            self._assessed[cluster_id] = evidence[cluster_id]
+            self._forget(cluster_id)
         self.clusters.update((health.cluster_id, health) for health in changed)
+        for cluster_id in due:
+            self._set_deadline(cluster_id, evidence[cluster_id], unchanged.get(cluster_id))
         self.fleet = fleet_health(conditions, self.clusters.values())
         self.fleet.node = self._app.node.name
         if state.staleness is not None:
@@ -219,17 +256,34 @@ class HealthMonitor:
                 pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed)
             )
 
-    def _turns(self) -> Iterator[str]:
-        """Yield a few clusters to assess although their evidence has not changed."""
-        now_s = monotonic_s()
-        self._budget_s = min(_CPU_BURST_S, self._budget_s + (now_s - self._budget_time_s) * _CPU_SHARE)
-        self._budget_time_s = now_s
-        pending = (key for key in self._assessed if self.clusters[key].verdict == pb.VERDICT_PENDING)
-        failing = (key for key in self._assessed if self.clusters[key].story.writes == pb.Story.WRITES_FAIL)
-        for queue in (self._waiting if self._budget_s > 0 else (), self._unadvised, pending, failing, self._assessed):
-            yield from islice(queue, _TURNS_PER_TICK)
+    def _forget(self, cluster_id: str) -> None:
+        for results in (self.clusters, self._assessed, self._rehearsed, self._rejoining, self._lags):
+            results.pop(cluster_id, None)
+        for queue in (self._waiting, self._unadvised):
+            queue.pop(cluster_id, None)
 
-    def _assess_group(self, topology: TopologySnapshot) -> list[Condition]:
+    def _set_deadline(self, cluster_id: str, evidence: object, unchanged: _Assessed | None) -> None:
+        """Record an assessment. It stands for as long as its evidence is old, within the limits of `_Interval`."""
+        now_s, health = monotonic_s(), self.clusters[cluster_id]
+        interval = _Interval.CHANGING if self._state.open_record(cluster_id) else _interval_of(health)
+        since_s = now_s if unchanged is None else unchanged.since_s
+        wait_s = min(interval.value, max(_Interval.TROUBLED.value, now_s - since_s))
+        self._assessed.pop(cluster_id, None)
+        self._assessed[cluster_id] = _Assessed(evidence, since_s, interval, now_s + wait_s)
+
+    def _turns(self) -> Iterator[str]:
+        """Yield a few clusters of each kind that are due although their evidence has not changed."""
+        if (self._waiting or self._unadvised) and not self._state.is_failing_over(self._now()):
+            for queue, budget in ((self._waiting, self._rehearsal_budget), (self._unadvised, self._advice_budget)):
+                yield from islice(queue, _TURNS_PER_TICK if budget.exceeds() else 0)
+        now_s, overdue = monotonic_s(), defaultdict[_Interval, list[tuple[float, str]]](list)
+        for cluster_id, last in self._assessed.items():
+            if last.due_s <= now_s:
+                overdue[last.interval].append((last.due_s, cluster_id))
+        for interval in sorted(overdue):
+            yield from (cluster_id for _, cluster_id in heapq.nsmallest(_TURNS_PER_TICK, overdue[interval]))
+
+    def _assess_group(self, topology: TopologySnapshot) -> Sequence[Condition]:
         """Return the conditions of the group, and update what follows from it for clusters."""
         state, view, now = self._state, self._view(), self._now()
         paused_until = self._app.node.policies.brake.until(state.records.values(), now)
@@ -244,7 +298,7 @@ class HealthMonitor:
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
         ]
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
-        if (shared := _SharedEvidence(blindness, obstacles, observers, without_hook)) != self._shared:
+        if (shared := _SharedEvidence(blindness, obstacles, observers, without_hook, state.ready)) != self._shared:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
@@ -262,15 +316,19 @@ class HealthMonitor:
         self._agents = agents = defaultdict[str, dict[InstanceKey, pb.AgentReport]](dict)
         for key, report in self._app.node.agents.reports().items():
             agents[topology.instances[key].cluster_id][key] = copy(report)
-        return [dated(condition, self.fleet.conditions, now) for condition in conditions]
+        undated, earlier = self._of_group
+        if conditions != undated or any(cause.pending for cause in causes_of(earlier)):
+            self._of_group = conditions, [dated(condition, earlier, now) for condition in conditions]
+        return self._of_group[1]
 
     def _evidence(self, cluster: DiscoveredCluster) -> object:
         """Return a value that changes when a cluster must be assessed again."""
         state, cluster_id = self._state, cluster.cluster_id
         return (
             cluster,
-            state.version_of(cluster_id),
+            state.shape_version_of(cluster_id),
             state.conditions.get(cluster_id),
+            state.registry.durability.get(cluster_id),
             self._shared,
             self._logins.get(cluster_id),
             self._rebuild_obstacles.get(cluster_id),
@@ -280,7 +338,10 @@ class HealthMonitor:
             self._routes.get(cluster_id),
         )
 
-    def _assess(self, discovered: DiscoveredCluster, topology: TopologySnapshot) -> pb.ClusterHealth:
+    def _assess(
+        self, discovered: DiscoveredCluster, topology: TopologySnapshot, advice_budget: Budget
+    ) -> pb.ClusterHealth:
+        self.assessment_count += 1
         state, shared, cluster_id, now = self._state, self._shared, discovered.cluster_id, self._now()
         cluster = self._app.node.policies.cluster(cluster_id, topology)
         published, members = cluster.record, cluster.servers
@@ -311,7 +372,9 @@ class HealthMonitor:
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
-        analysed = self._with_advice(cluster_id, analysed, earlier)
+        self._unadvised.pop(cluster_id, None)
+        budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
+        analysed = self._with_advice(cluster_id, analysed, earlier, budget)
         name = state.lasting_alias(cluster_id, discovered.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")
@@ -339,21 +402,20 @@ class HealthMonitor:
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
-        rejoining = self._app.decisions.rejoining(cluster_id) if cluster.replaced else ()
+        rejoining = self._rehearsed_rejoins(cluster_id, budget) if cluster.replaced else ()
         facts = ClusterFacts(cluster, policy, history, self._held.get(cluster_id, ()), now, rejoining)
         health.story.CopyFrom(story_of(health, facts))
         return health
 
     def _with_advice(
-        self, cluster_id: str, conditions: list[Condition], earlier: Sequence[Condition]
+        self, cluster_id: str, conditions: list[Condition], earlier: Sequence[Condition], budget: Budget | None
     ) -> list[Condition]:
-        """Return the conditions of analysis with what primacy can do. During a failover, they keep their advice."""
-        self._unadvised.pop(cluster_id, None)
+        """Return the conditions of analysis with what primacy can do; without a rehearsal, they keep their advice."""
         if not any(cause.instance for cause in causes_of(conditions)):
             return conditions
         conditions = deepcopy(conditions)
         causes = [cause for cause in causes_of(conditions) if cause.instance]
-        if self._state.is_failing_over(self._now()):
+        if budget is None or self._state.is_failing_over(self._now()):
             self._unadvised[cluster_id] = None
             known = {(cause.type, cause.reason, cause.instance): cause.advice for cause in causes_of(earlier)}
             for cause in causes:
@@ -363,33 +425,46 @@ class HealthMonitor:
             Problem(cause.reason, InstanceKey.parse(cause.instance), cause.channel, advice_from_proto(cause.advice))
             for cause in causes
         ]
-        advised = self._app.decisions.advice_for(cluster_id, problems, self._waits.get(cluster_id, ()))
+        with budget.charged():
+            advised = self._app.decisions.advice_for(cluster_id, problems, self._waits.get(cluster_id, ()))
         for cause, advice in zip(causes, advised, strict=True):
             cause.advice.CopyFrom(advice_to_proto(advice))
         return conditions
 
+    def _rehearsed_rejoins(self, cluster_id: str, budget: Budget | None) -> Sequence[InstanceKey]:
+        """Return the servers that would rejoin by themselves. A promise ends when its cluster changes."""
+        version = self._state.shape_version_of(cluster_id)
+        if budget is not None:
+            with budget.charged():
+                self._rejoining[cluster_id] = version, self._app.decisions.rejoining(cluster_id)
+        else:
+            self._unadvised[cluster_id] = None
+        rehearsed_version, servers = self._rejoining.get(cluster_id, (None, ()))
+        return servers if rehearsed_version == version else ()
+
     def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:
         """Return a valid rehearsal, a new one if the budget allows. A refusal stands until the next rehearsal."""
-        version, now_s = (self._state.version_of(cluster_id), self._outline(cluster_id, primary)), monotonic_s()
+        version, now_s = (self._state.shape_version_of(cluster_id), self._outline(cluster_id, primary)), monotonic_s()
         interval_s = max(_REHEARSE_EVERY_S, fleet_size * _REHEARSE_EVERY_S_PER_SERVER)
         last = self._rehearsed.get(cluster_id)
         age_s = now_s - last.time_s if last and last.version == version else float("inf")
         if age_s < interval_s:
             return last
-        is_valid = age_s < 3 * interval_s
-        reserve_s = _CPU_BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
-        if self._budget_s > reserve_s and not self._state.is_failing_over(self._now()):
-            start_s = thread_cpu_s()
-            dry_run = self._rehearse(cluster_id, primary, last.dry_run if last and last.version == version else None)
-            summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
-            self._budget_s -= thread_cpu_s() - start_s
+        is_valid = age_s < 3 * max(interval_s, _Interval.HEALTHY.value)
+        reserve_s = BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
+        if self._rehearsal_budget.exceeds(reserve_s) and not self._state.is_failing_over(self._now()):
+            self.rehearsal_count += 1
+            earlier = last.dry_run if last and last.version == version else None
+            with self._rehearsal_budget.charged():
+                dry_run = self._rehearse(cluster_id, primary, earlier)
+                summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
             self._waiting.pop(cluster_id, None)
             self._rehearsed[cluster_id] = _Rehearsed(version, now_s, dry_run, summary)
             return self._rehearsed[cluster_id]
         if is_valid:
             return last
         self._waiting[cluster_id] = None
-        # Each failed probe is a new version. While a server is down, no verdict promises anything by this rehearsal.
+        # While a server is down, no verdict promises anything by a rehearsal, so it may outlast a small change.
         if last and last.version[1] == version[1] and version[1].down and now_s - last.time_s < 3 * interval_s:
             return last
         return replace(last, summary=None) if last and last.dry_run.refusal else None
@@ -407,3 +482,11 @@ class HealthMonitor:
             log.exception("recovery.not_rehearsed", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"
             return DryRun(None, not_ready("rehearsal-failed", evidence, "see the log of recovery"))
+
+
+def _interval_of(health: pb.ClusterHealth) -> _Interval:
+    causes = causes_of(health.conditions)
+    has_outage = health.story.writes not in (pb.Story.WRITES_WORK, pb.Story.WRITES_CLOSED)
+    if has_outage or any(cause.pending for cause in causes):
+        return _Interval.CHANGING
+    return _Interval.TROUBLED if causes or health.planned_work.drained or health.standbys else _Interval.HEALTHY

@@ -257,10 +257,12 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
     """Return a problem for each cluster unless every node has logged in there: any node may lead at the failure."""
     problems: dict[str, Condition] = {}
     for report in reversed(reports):
+        if not (unchecked_ids := set(cluster_ids).difference(report.checked_cluster_ids)):
+            continue
         evidence = f"{report.node} has not checked recovery's account in this cluster yet"
         advice = Advice.of(WaitUntil("it has")) | by_hand("check that it knows the cluster").when("this lasts")
         unchecked = not_ready("login-unchecked", evidence, advice, unknown=True)
-        problems |= dict.fromkeys(set(cluster_ids).difference(report.checked_cluster_ids), unchecked)
+        problems |= dict.fromkeys(unchecked_ids, unchecked)
     for report in reversed(reports):
         problems.update(report.login_problems)
     return problems

@@ -68,7 +68,8 @@ def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None
         log_locked: The binary log is locked. Without this or a waiting commit, a lack of space may concern only the
             temporary file of a query.
     """
-    slow = _slow(sessions)
+    if not (slow := _slow(sessions)):
+        return None
     causes = [cause for cause in _STATES if _waiting(slow, cause)]
     blocks_commits = log_locked or WaitCause.STORAGE in causes
     return next((cause for cause in causes if cause is not WaitCause.DISK_FULL or blocks_commits), None)

@@ -64,7 +64,7 @@ _SQL_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF}
 
 def reported_span(seconds: float) -> timedelta:
     """Return a span that a server reports, limited to a century: Python cannot add or double much larger ones."""
-    return timedelta(seconds=min(max(seconds, 0), _CENTURY_S))
+    return timedelta(0, min(max(seconds, 0), _CENTURY_S))
 
 
 def select_heartbeats(dialect: Dialect) -> str:
@@ -201,6 +201,8 @@ def _without_space(value: object) -> str:
 
 def _number(value: object) -> int:
     """Return a port or an error number, 0 = none; raise `ValueError` if it is too large to be valid."""
+    if type(value) is int and 0 <= value <= _LARGEST:  # Nearly always.
+        return value
     text = _text(value)
     number = int(text) if text.isdecimal() else 0
     if number > _LARGEST:

@@ -77,10 +77,10 @@ class SteadyClock:
     def utc_now(self) -> datetime:
         """Return the time; never earlier than a previous result."""
         with self._lock:
-            now_ns = self._boottime()
-            elapsed = timedelta(microseconds=(now_ns - self._last_ns) // 1000)
-            if elapsed > timedelta():
-                expected, most = self._last + elapsed, elapsed * SLEW
-                self._last = expected + min(max(self._wall_time() - expected, -most), most)
-                self._last_ns += elapsed // timedelta(microseconds=1) * 1000
+            if (elapsed_us := (self._boottime() - self._last_ns) // 1000) > 0:
+                # In plain numbers: a probe reads this clock several times, and scaling a `timedelta` is slow.
+                ahead_us = round((self._wall_time() - self._last).total_seconds() * 1e6) - elapsed_us
+                most_us = round(elapsed_us * SLEW)
+                self._last += timedelta(0, 0, elapsed_us + min(max(ahead_us, -most_us), most_us))
+                self._last_ns += elapsed_us * 1000
             return self._last

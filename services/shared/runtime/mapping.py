@@ -37,7 +37,11 @@ ValueT = TypeVar("ValueT")
 MessageT = TypeVar("MessageT", bound=Message)
 EnumT = TypeVar("EnumT", bound=enum.Enum)
 Pair = tuple[Callable[[Any], Any], Callable[[Any], Any]]
-"""Converts a value to a message or scalar, and back. Neither is called for None or an absent field."""
+"""Converts a value to a message or scalar, and back. Neither is called for None or an absent field.
+
+A dict of fields may stand for the message. That takes a third of the time: protobuf copies a nested message by encoding
+and parsing it.
+"""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_S: Final = 24 * 3600
@@ -46,10 +50,12 @@ _SCALARS: Final = (str, int, bool, float, bytes)
 
 def time_to_proto(value: datetime | None) -> timestamp_pb2.Timestamp | None:
     """Convert a time; None becomes an absent field."""
-    if value is None:
-        return None
+    return None if value is None else timestamp_pb2.Timestamp(**_time_fields(value))
+
+
+def _time_fields(value: datetime) -> dict[str, int]:
     since = value - _EPOCH  # `FromDatetime` takes three times as long, and an instance has many times.
-    return timestamp_pb2.Timestamp(seconds=since.days * _DAY_S + since.seconds, nanos=since.microseconds * 1000)
+    return {"seconds": since.days * _DAY_S + since.seconds, "nanos": since.microseconds * 1000}
 
 
 def time_from_proto(stamp: timestamp_pb2.Timestamp) -> datetime:
@@ -59,14 +65,14 @@ def time_from_proto(stamp: timestamp_pb2.Timestamp) -> datetime:
 
 def duration_to_proto(value: timedelta | None) -> duration_pb2.Duration | None:
     """Convert a duration; None becomes an absent field."""
-    if value is None:
-        return None
-    seconds = value.days * _DAY_S + value.seconds
-    if seconds >= 0:  # `FromTimedelta` takes three times as long.
-        return duration_pb2.Duration(seconds=seconds, nanos=value.microseconds * 1000)
-    duration = duration_pb2.Duration()
-    duration.FromTimedelta(value)
-    return duration
+    return None if value is None else duration_pb2.Duration(**_duration_fields(value))
+
+
+def _duration_fields(value: timedelta) -> dict[str, int]:
+    seconds, nanos = value.days * _DAY_S + value.seconds, value.microseconds * 1000
+    if seconds < 0 < nanos:  # In a message, both parts have the same sign.
+        seconds, nanos = seconds + 1, nanos - 1_000_000_000
+    return {"seconds": seconds, "nanos": nanos}
 
 
 def duration_from_proto(duration: duration_pb2.Duration) -> timedelta:
@@ -84,8 +90,8 @@ def milliseconds_to_duration(milliseconds: int) -> duration_pb2.Duration:
 
 
 _known: dict[type, Pair] = {
-    datetime: (time_to_proto, time_from_proto),
-    timedelta: (duration_to_proto, duration_from_proto),
+    datetime: (_time_fields, time_from_proto),
+    timedelta: (_duration_fields, duration_from_proto),
 }
 _MILLISECONDS: Final[dict[str, Pair]] = {
     "Timestamp": (milliseconds_to_time, timestamp_pb2.Timestamp.ToMilliseconds),
@@ -131,17 +137,23 @@ def mapping(
     for attribute in fields:
         field = described[named.get(attribute.name, attribute.name)]
         to_field, from_field = _expressions(attribute.name, hints[attribute.name], attribute.default, field, scope)
-        out.append(f"{field.name}={to_field}")
+        condition = "is not None" if _has_presence(field) else ""
+        out.append(f"    if (given := value.{attribute.name}) {condition}: fields[{field.name!r}] = {to_field}\n")
         back.append(f"{attribute.name}={from_field}")
     code = (
-        f"def to_proto(value):\n    return message_type({', '.join(out)})\n"
+        f"def to_fields(value):\n    fields = {{}}\n{''.join(out)}    return fields\n"
+        "def to_proto(value):\n    return message_type(**to_fields(value))\n"
         "def from_proto(message, **more):\n    has = message.HasField\n"
         f"    return value_type({', '.join(back)}, **more)\n"
     )
     exec(code, scope)  # noqa: S102  As `dataclasses` does; the text has only names of fields.
-    pair = scope["to_proto"], scope["from_proto"]
-    _known[value] = pair
-    return pair
+    _known[value] = scope["to_fields"], scope["from_proto"]
+    return scope["to_proto"], scope["from_proto"]
+
+
+def _has_presence(field: Any) -> bool:
+    """Return whether a field is written even if its value is false. Others are left out then: most are empty."""
+    return bool(field.has_presence or (field.enum_type is not None and not field.is_repeated))
 
 
 def enum_mapping(
@@ -154,14 +166,14 @@ def enum_mapping(
 
 
 def _expressions(name: str, hint: Any, default: Any, field: Any, scope: dict[str, Any]) -> tuple[str, str]:
-    """Return the code that converts a field to its message, and back; what it calls is added to the scope."""
+    """Return the code that converts `given` to a field of a message, and back; what it calls is added to the scope."""
     arguments = [argument for argument in typing.get_args(hint) if argument not in (types.NoneType, ...)]
     optional, several = isinstance(hint, types.UnionType), typing.get_origin(hint) is tuple
     kind = arguments[0] if optional or several else hint
-    given, received = f"value.{name}", f"message.{field.name}"
+    given, received = "given", f"message.{field.name}"
     if kind in _SCALARS and field.message_type is None:
-        if several:
-            return given, f"tuple({received})"
+        if several:  # A slice is a list. Iterating over the field itself ends with an exception, which is slow.
+            return given, f"tuple({received}[:])"
         return given, f"{received} if has({field.name!r}) else None" if optional else received
     if issubclass(kind, enum.Enum):
         members = _members(kind, field.enum_type)
@@ -178,11 +190,10 @@ def _expressions(name: str, hint: Any, default: Any, field: Any, scope: dict[str
         mapping(kind, GetMessageClass(field.message_type))
     scope[f"{name}_out"], scope[f"{name}_in"] = _MILLISECONDS[field.message_type.name] if kind is int else _known[kind]
     if several:
-        return f"[{name}_out(each) for each in {given}]", f"tuple([{name}_in(each) for each in {received}])"
+        return f"[{name}_out(each) for each in {given}]", f"tuple(map({name}_in, {received}[:]))"
     if optional:
-        to_field = f"None if {given} is None else {name}_out({given})"
         present = f"has({field.name!r})" if field.has_presence else received
-        return to_field, f"{name}_in({received}) if {present} else None"
+        return f"{name}_out({given})", f"{name}_in({received}) if {present} else None"
     return f"{name}_out({given})", f"{name}_in({received})"
 
 

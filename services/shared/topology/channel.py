@@ -32,8 +32,7 @@ SHORTEST_RETRY_PERIOD: Final = timedelta(minutes=10)
 """A replica that stops its connection attempts sooner does not outlast a network outage."""
 
 
-@dataclass(frozen=True, slots=True)
-class BinlogPosition:
+class BinlogPosition(Value, frozen=True):
     """A binary log position. Compare with `follows`, never as text: `.1000000` comes after `.999999`."""
 
     file: str

@@ -37,6 +37,15 @@ def test_later_wish_replaces_the_earlier_one() -> None:
     assert found.next_due_ns() == 9 * S
 
 
+def test_large_fleet_fills_a_batch_with_probes_that_are_almost_due() -> None:
+    fleet, keys = schedule(), [key(f"db{number}") for number in range(1000)]
+    for number, server in enumerate(keys):
+        fleet.at(server, S + number * S // 200)
+    assert fleet.take_due(S - 1, 100) == []
+    assert fleet.take_due(S, 100) == keys[:13]
+    assert fleet.take_due(S + S // 10, 10) == keys[13:23]
+
+
 def test_removed_instance_is_never_due() -> None:
     found = schedule()
     found.at(A, 1 * S)

@@ -20,6 +20,7 @@ from services.recovery.clients.nodes import hook_problems
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.health.accounts import ReplicationUser, account_problems
+from services.recovery.health.budget import Budget
 from services.recovery.health.group import GroupView, why_blind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.readiness import login_failed
@@ -124,6 +125,16 @@ async def test_evidence_of_another_node_counts(
     await scene.verdict()
     assert await scene.verdict(after_s=5) == verdict
     assert summary in scene.monitor.fleet.summary
+
+
+def test_budget_is_spent_by_the_cost_of_work() -> None:
+    budget = Budget(iter([0.0, 0.3, 0.3, 100.0]).__next__)
+    with budget.charged():
+        assert budget.exceeds()
+    assert budget.exceeds()
+    with budget.charged():
+        assert budget.exceeds()
+    assert not budget.exceeds()
 
 
 async def test_lost_data_centre_is_critical() -> None:

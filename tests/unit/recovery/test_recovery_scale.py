@@ -1,10 +1,11 @@
-"""With thousands of servers, and a data centre lost, no piece of work keeps the event loop from renewing the lease."""
+"""Work that grows with the fleet is bounded, and keeps neither a failover nor the renewal of the lease waiting."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
 import time
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -12,10 +13,12 @@ import pytest
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.recovery import JournalRecord
 from services.shared.registry.items import Scope
+from tests.support.recovery.fakes import FakeConsensus
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.large_fleet import LargeFleet
+from tests.support.recovery.large_fleet import PER_CLUSTER, LargeFleet
 from tests.support.recovery.node import Node, quiet, running
 from tests.support.recovery.topologies import NOW
 
@@ -40,6 +43,45 @@ class LongestTurn:
             before = time.thread_time()
             await asyncio.sleep(0)
             self.seconds = max(self.seconds, time.thread_time() - before)
+
+
+class SlowFirstPublications(FakeConsensus):
+    """Counts the publications that no recovery makes, and commits them only while it `is_open`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_open = asyncio.Event()
+        self.first_count = 0
+
+    async def publish(
+        self,
+        request_id: str,
+        fencing_token: int,
+        primary: ClusterRecord,
+        recovery_id: str,
+        notes: Sequence[MemberRecord] = (),
+    ) -> ClusterRecord:
+        if not recovery_id:
+            self.first_count += 1
+            await self.is_open.wait()
+        return await super().publish(request_id, fencing_token, primary, recovery_id, notes)
+
+
+async def test_failover_does_not_wait_for_the_first_publications_of_other_clusters() -> None:
+    healthy, consensus = LargeFleet.of(30 * PER_CLUSTER), SlowFirstPublications()
+    lost = healthy.without(0)
+    finding = lost.findings()[0]
+    snapshot = healthy.snapshot.with_instances(lost.snapshot.members(finding.cluster_id))
+    fleet = FakeFleet(*snapshot.instances.values())
+    fleet.dead = {server.key for server in snapshot.instances.values() if not server.reading.last_check_valid}
+    node = Node(fleet, consensus=consensus)
+    node.node_state.replace_topology(snapshot)
+    node.publish(next(record for record in healthy.published() if record.cluster_id == finding.cluster_id))
+    async with running(node):
+        await quiet(node)
+        assert consensus.first_count == 12
+        node.find(finding)
+        assert (await node.closed()).state.promoted
 
 
 @pytest.mark.slow

@@ -1,0 +1,39 @@
+"""Limits the time of rehearsals, which take milliseconds each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from services.shared.runtime.clock import monotonic_s
+
+SHARE: Final = 0.05
+"""The share of the passing time by which a budget grows."""
+BURST_S: Final = 0.5
+"""The most that can be saved up; a new budget has this much."""
+
+
+class Budget:
+    """A token bucket of time. Work may overdraw it, because its cost is known only afterwards."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        """Create a full budget; `clock_s` measures the cost of work."""
+        self._clock_s = clock_s
+        self._left_s, self._refill_time_s = BURST_S, monotonic_s()
+
+    def exceeds(self, reserve_s: float = 0.0) -> bool:
+        """Return whether more than a reserve is left."""
+        now_s = monotonic_s()
+        self._left_s = min(BURST_S, self._left_s + (now_s - self._refill_time_s) * SHARE)
+        self._refill_time_s = now_s
+        return self._left_s > reserve_s
+
+    @contextmanager
+    def charged(self) -> Iterator[None]:
+        """Charge the time of a block, which must not await."""
+        start_s = self._clock_s()
+        try:
+            yield
+        finally:
+            self._left_s -= self._clock_s() - start_s

@@ -1,0 +1,55 @@
+"""Budgets of work, as counts: they do not depend on the load of the machine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from tests.simulation.fleet import Fleet
+from tests.simulation.test_promises import STRICT, THREE, run
+
+pytestmark = pytest.mark.quick
+
+
+def _work(fleet: Fleet) -> Counter[str]:
+    """Return what the only node has done since its start."""
+    (node,), (member,) = fleet.nodes, fleet.installation.members.values()
+    assert node.recovery is not None
+    app, health = node.recovery.app, node.recovery.health
+    return Counter(
+        decisions=app.decisions.count,
+        assessments=health.assessment_count,
+        rehearsals=health.rehearsal_count,
+        # It grows whenever recovery converts a whole instance or a new record, but not with positions.
+        versions=sum(app.node.state.version_of(fleet.clusters[0].cluster_id)),
+        log_entries=member.loop.machine.mark.applied_index,
+    )
+
+
+def test_start_and_idle_minute_stay_within_their_budgets() -> None:
+    async def script(fleet: Fleet) -> None:
+        primary = fleet.clusters[0].members[0]
+        await asyncio.sleep(110)  # The next full probes show what the reconciliation has set.
+        start, row_count = _work(fleet), len(primary.data.rows)
+        await asyncio.sleep(60)
+        idle = _work(fleet) - start
+        assert len(primary.data.rows) > row_count, "positions move"
+        assert start <= Counter(decisions=30, assessments=20, rehearsals=15, versions=20, log_entries=25)
+        assert idle <= Counter(assessments=2, rehearsals=2)
+
+    run(script, THREE, STRICT, node_count=1)
+
+
+def test_replica_that_stays_down_is_not_assessed_after_each_failed_probe() -> None:
+    async def script(fleet: Fleet) -> None:
+        fleet.clusters[0].members[2].kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(30)
+        before = _work(fleet)
+        await asyncio.sleep(20)
+        work = _work(fleet) - before
+        assert work <= Counter(decisions=25, assessments=5, rehearsals=5, versions=25)
+
+    run(script, THREE, node_count=1)
