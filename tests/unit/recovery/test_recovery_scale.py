@@ -82,6 +82,9 @@ async def test_failover_does_not_wait_for_the_first_publications_of_other_cluste
         assert consensus.first_count == 12
         node.find(finding)
         assert (await node.closed()).state.promoted
+        consensus.is_open.set()
+        await eventually(lambda: len(consensus.primaries) == 30, within=30)
+    assert consensus.first_count == 29
 
 
 @pytest.mark.slow
