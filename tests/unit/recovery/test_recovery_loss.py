@@ -17,7 +17,7 @@ from services.recovery.core.steps.fence import FenceResult
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance, PromotionRule
-from services.shared.topology.server import SemiSync
+from services.shared.topology.server import CommitWait, SemiSync, WaitCause
 from tests.support.recovery.topologies import (
     ACKER,
     NOW,
@@ -193,6 +193,13 @@ def test_proof_for_mariadb_may_begin_at_the_previous_reading(
     stated = plan_failover(Situation(cluster_of(failed, *replicas, previous_readings={P: before}), P, NOW)).loss
     assert stated.state is (LossState.BOUNDED if lost_count else LossState.PROVEN_NONE)
     assert (stated.transaction_count or 0) == lost_count
+
+
+@pytest.mark.parametrize(("waited_s", "state"), [(2, LossState.PROVEN_NONE), (9, LossState.UNKNOWN)])
+def test_timeout_counts_from_the_oldest_waiting_commit(waited_s: int, state: LossState) -> None:
+    wait = CommitWait(NOW - timedelta(seconds=waited_s), WaitCause.SEMI_SYNC)
+    failed = mariadb_primary(semi_sync=WAITED, commit_wait=wait)
+    assert loss(failed, *(mariadb_replica(name, 100, semi_sync=ACKER) for name in "ab")).state is state
 
 
 RIVAL = replica("b", channels=())

@@ -48,10 +48,12 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, start_time, started_after
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, WaitCause
 
 _LONGEST: Final = timedelta(days=365)
 """Some servers accept timeouts beyond any calendar."""
+_UNSEEN_WAIT: Final = timedelta(seconds=2)
+"""A probe sees a waiting commit once it is a second old, and a primary is probed once a second."""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
 """MariaDB can persist neither `read_only` nor semi-sync."""
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
@@ -200,7 +202,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         verb = "is" if absent == 1 else "are"
         return unknown, f"{replicas} that may have acknowledged commits {verb} down, just restarted or unknown"
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
-    until, has_ended = seen_time + min(timeout, _LONGEST), situation.primary_has_ended
+    until, has_ended = _timeout_start(primary, seen_time) + min(timeout, _LONGEST), situation.primary_has_ended
     # The process that has ended during a fence may already have been its next one.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
@@ -338,6 +340,12 @@ def _wait_count(failed: Instance) -> int:
     return 1 if failed.flavor is Flavor.MARIADB else failed.semi_sync.wait_for_replica_count or 0
 
 
+def _timeout_start(failed: Instance, seen_time: datetime) -> datetime:
+    """Return from when the timeout of semi-sync counts: the last probe, unless commits were already waiting then."""
+    wait = failed.commit_wait
+    return wait.begin_time - _UNSEEN_WAIT if wait and wait.cause is WaitCause.SEMI_SYNC else seen_time
+
+
 def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
     semi_sync, seen = failed.semi_sync, failed.reading.last_seen_time
     if seen is None:
@@ -352,7 +360,7 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
         return "how many acknowledgements the primary waited for is not known"
     if semi_sync.waits_without_replicas is False:
         return "the primary acknowledged commits at once when too few replicas were connected (wait_no_replica = OFF)"
-    if semi_sync.timeout is None or now - seen >= semi_sync.timeout:
+    if semi_sync.timeout is None or now - _timeout_start(failed, seen) >= semi_sync.timeout:
         return "since it was last seen, the primary may have fallen back to asynchronous replication at its timeout"
     return ""
 
