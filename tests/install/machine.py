@@ -59,7 +59,8 @@ def empty_debian() -> Path:
                 raise MissingPrerequisite("installing Debian needs debootstrap: apt install debootstrap")
             print(f"installing Debian {_SUITE} into {root}", file=sys.stderr)
             scratch.chmod(0o755)
-            options = ("--variant=minbase", "--include=systemd-sysv,dbus,ca-certificates,haproxy")
+            # The unit of HAProxy reloads with /bin/kill, but its package does not depend on procps.
+            options = ("--variant=minbase", "--include=systemd-sysv,dbus,ca-certificates,haproxy,procps")
             subprocess.run(
                 [debootstrap, *options, _SUITE, scratch, debian_mirror()], stdout=subprocess.DEVNULL, check=True
             )
