@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import shutil
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -156,6 +157,8 @@ def join(
         replace_file(file, content, _PUBLIC)
     started = start and directory == _DIRECTORY and has_unit(_UNIT)
     if started:
+        if options.user and options.state_file == STATE_FILE:
+            _give_state_directory(options.user)
         systemctl(_UNIT, "enable")
         systemctl(_UNIT, "reload-or-restart")
         asyncio.run(_await_relay(options.relay_port))
@@ -181,6 +184,16 @@ def _replaceable_configuration(file: Path) -> bytes:
             Exit.REFUSED,
         )
     return content
+
+
+def _give_state_directory(user: str) -> None:
+    """Let HAProxy save its routes: Debian's package leaves that directory to root."""
+    with file_errors():
+        STATE_FILE.parent.mkdir(exist_ok=True)
+        try:
+            shutil.chown(STATE_FILE.parent, user)
+        except LookupError:
+            raise CtlError(f"there is no user {user}; repeat the command with --user", Exit.USAGE) from None
 
 
 async def _await_relay(port: int) -> None:
