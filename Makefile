@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants mutant-seeds chaos faults fuzz search release-stores release-data release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants mutant-seeds chaos faults fuzz search release-data release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -124,6 +124,7 @@ $(API_LINTER):
 CONTRACTS := tests/testdata/contracts
 
 breaking: setup ## Refuse changes of the protos that break the clients of a release
+	@$(if $(wildcard $(CONTRACTS)/*.binpb.gz),,echo "==> buf breaking: $(CONTRACTS) has nothing to compare with")
 	@for release in $(wildcard $(CONTRACTS)/*.binpb.gz); do echo "==> buf breaking, against $$(basename $$release .binpb.gz)"; \
 	  $(BIN)/buf breaking protos --against $$release || exit; done
 
@@ -243,9 +244,6 @@ test-install: default-lab build/test-install/.complete ## Follow the installatio
 
 test-helm: setup default-lab ## Run the Helm chart under kubelets through a rolling update and a failover; as root, needs Docker [PYTHON_IMAGE=name]
 	@$(PYTHON) -m tests.install.helm
-
-release-stores: setup default-lab
-	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.support.release_stores
 
 # Fails unless the changelog has an open section for the version $(1): the data of a published release never changes.
 require-unreleased = grep -qxF "\#\# $(1) (unreleased)" CHANGELOG.md || { echo "CHANGELOG.md has no section '$(1) (unreleased)'" >&2; exit 1; }
