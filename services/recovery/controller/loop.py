@@ -99,6 +99,7 @@ class RecoveryApp:
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
         self._publishing_first = asyncio.Semaphore(_MOST_PUBLISHING_FIRST)
+        self._awaiting_publication: dict[str, asyncio.Task[object] | None] = {}
         self._recording: set[str] = set()
         """Clusters whose work is no recovery, but only changes their record."""
         self._handled_findings: dict[InstanceKey, Finding] = {}
@@ -239,6 +240,8 @@ class RecoveryApp:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}", promotes=True)
         for server in decision.cancels_changes:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}")
+        if decision.procedure is not None and (queued := self._awaiting_publication.pop(cluster_id, None)):
+            queued.cancel()  # It occupies the cluster, and hundreds may be ahead of it.
         if cluster_id in self._recoveries.clusters:
             return False
         record = self._state.primaries.get(cluster_id)
@@ -319,6 +322,9 @@ class RecoveryApp:
         """Let other tasks run between two slices of a survey, which may take seconds; then do what cannot wait."""
         may_pause = not self.decisions.has_findings(next_cluster_id) and self._state.is_failing_over(utc_now())
         await self._pace.yield_to_loop(_SURVEY_PAUSE_S if may_pause else 0.0)
+        if may_pause and self._state.ready:  # The pauses must not delay what that failover needs from a survey.
+            self._detecting.reconcile()
+            self._deposed_watcher.update()
         await self._do_urgent_work(with_retries=True)
 
     def _note_unpublished(self) -> None:
@@ -329,9 +335,11 @@ class RecoveryApp:
 
     async def _publish_first(self, cluster_id: str) -> None:
         """Publish a new cluster in its turn, by the readings of that moment."""
+        self._awaiting_publication[cluster_id] = asyncio.current_task()
         async with self._publishing_first:
             if self._state.is_failing_over(utc_now()):
                 await asyncio.sleep(_FIRST_PUBLICATION_PAUSE_S)
+            del self._awaiting_publication[cluster_id]
             if cluster_id not in self._state.primaries and (writer := self.decisions.decision_for(cluster_id).publish):
                 await self.publish(cluster_id, None, writer)
 
@@ -410,7 +418,7 @@ class RecoveryApp:
         """Return the gates of its cluster that would be closed if a primary failed now, and these nodes saw that."""
         dead = Finding(primary.cluster_id, "", primary.key, "DEAD_PRIMARY", "DeadMaster", True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)
-        return closed_gates(dead, self._gate_context(dead, with_brake=False))
+        return closed_gates(dead, replace(self._gate_context(dead, with_brake=False), vetoed=""))  # No hook has run.
 
     def _paused_until(self) -> datetime | None:
         recovering = (cluster_id for cluster_id in self._recoveries.clusters if cluster_id not in self._recording)

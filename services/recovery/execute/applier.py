@@ -100,7 +100,7 @@ def unblock_applier(work: AnyWork, replica: Instance) -> None:
     """
     with suppress(HoldOver):
         end_application_sessions(work)
-        if replica.read_only:
+        if replica.read_only and work.session.read_semi_sync(replica).semi_sync.lacks_replicas:
             disable_wait(work)
 
 

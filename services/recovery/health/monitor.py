@@ -51,7 +51,6 @@ from services.recovery.messages.convert import (
 from services.shared.advice.advice import Advice
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
-from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.watching import WatchEnded, Watchers
@@ -107,20 +106,10 @@ class _Assessed:
 
 
 @dataclass(frozen=True, slots=True)
-class _Outline:
-    """The part of a cluster whose change voids even the last rehearsal of one with a server down."""
-
-    primary: InstanceKey
-    down: tuple[InstanceKey, ...]
-    recovery_events: int
-    policy: Policy
-
-
-@dataclass(frozen=True, slots=True)
 class _Rehearsed:
     """A dry run, with the version of the cluster and the monotonic time at which it was made."""
 
-    version: tuple[object, _Outline]
+    version: tuple[int, int]
     time_s: float
     dry_run: DryRun
     summary: pb.Rehearsal | None
@@ -444,7 +433,7 @@ class HealthMonitor:
 
     def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:
         """Return a valid rehearsal, a new one if the budget allows. A refusal stands until the next rehearsal."""
-        version, now_s = (self._state.shape_version_of(cluster_id), self._outline(cluster_id, primary)), monotonic_s()
+        version, now_s = self._state.shape_version_of(cluster_id), monotonic_s()
         interval_s = max(_REHEARSE_EVERY_S, fleet_size * _REHEARSE_EVERY_S_PER_SERVER)
         last = self._rehearsed.get(cluster_id)
         age_s = now_s - last.time_s if last and last.version == version else float("inf")
@@ -464,15 +453,7 @@ class HealthMonitor:
         if is_valid:
             return last
         self._waiting[cluster_id] = None
-        # While a server is down, no verdict promises anything by a rehearsal, so it may outlast a small change.
-        if last and last.version[1] == version[1] and version[1].down and now_s - last.time_s < 3 * interval_s:
-            return last
         return replace(last, summary=None) if last and last.dry_run.refusal else None
-
-    def _outline(self, cluster_id: str, primary: Instance) -> _Outline:
-        down = tuple(server.key for server in self._state.snapshot.members(cluster_id) if server.reading.has_failed)
-        policy = self._app.node.policies.policy(cluster_id)
-        return _Outline(primary.key, down, self._state.recovery_events[cluster_id], policy)
 
     def _rehearse(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
         try:

@@ -180,6 +180,7 @@ EARLIER = replace(READ, last_seen_time=NOW - timedelta(seconds=2))
         pytest.param({"semi_sync": replace(WAITED, source_enabled=False)}, {}, 3, id="it did not wait then"),
         pytest.param({"semi_sync": replace(WAITED, unacknowledged_count=7)}, {}, 3, id="some completed alone"),
         pytest.param({"reading": replace(READ, last_seen_time=NOW - timedelta(seconds=10))}, {}, 3, id="a timeout ago"),
+        pytest.param({"reading": replace(READ, last_seen_time=NOW - timedelta(seconds=7))}, {}, 3, id="none waited"),
         pytest.param({"process": PROCESS - 60}, {}, 3, id="another process"),
         pytest.param({}, {"uptime": timedelta(seconds=1.5)}, 3, id="an acker restarted in between"),
     ],

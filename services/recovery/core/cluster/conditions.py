@@ -11,6 +11,7 @@ from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
 from services.recovery.core.cluster.record import StopCause
+from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import awaited_servers
@@ -434,9 +435,12 @@ def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
 
 
 def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
-    """A gate or a guard objects to its reopening."""
+    """A gate or a guard objects to its reopening, other than the pause after a failed attempt."""
     reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
-    return obstacle_of(reopening, known) is not None
+    if (obstacle := obstacle_of(reopening, known)) is None:
+        return False
+    blocked = obstacle.blocked
+    return blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED or blocked.until_time is None
 
 
 def has_outdated_record(primary: Member, _: DecisionInput) -> bool:

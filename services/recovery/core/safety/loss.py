@@ -109,7 +109,10 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
     count = last.semi_sync.unacknowledged_count
     if count is None or count != previous.semi_sync.unacknowledged_count:
         return None
-    reading = replace(last.reading, last_seen_time=previous.reading.last_seen_time)
+    seen_time, earlier_time = last.reading.last_seen_time, previous.reading.last_seen_time
+    if seen_time is None or earlier_time is None or _timeout_start(last, seen_time) - earlier_time > 2 * _UNSEEN_WAIT:
+        return None  # A probe would have seen those commits wait, so they have completed.
+    reading = replace(last.reading, last_seen_time=earlier_time)
     earlier = replace(last, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading)
     return situation.with_readings([earlier])
 
