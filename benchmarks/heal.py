@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import getpass
 import os
 import socket
 import tempfile
@@ -88,7 +89,9 @@ async def _watched(
         words = ("setting", "set", "brake.recoveries", "0", "--reason", "bench")
         await primacy(*words, environment={"PRIMACY_NODES": str(suite.node(1).node)})
         agents = {
-            server: await stack.enter_async_context(agent_of(suite, directory / server.name, server))
+            server: await stack.enter_async_context(
+                agent_of(suite, directory / server.name, server, user=getpass.getuser())
+            )
             for server in (fleet if has_agents else ())
         }
         yield suite, agents

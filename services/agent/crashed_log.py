@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import fcntl
 import os
+import pwd
 import struct
 import uuid
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from itertools import takewhile
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 from primacy.recovery.v1 import agent_pb2 as pb
 
@@ -67,20 +68,30 @@ def drop_in_marker(directory: Path, port: int) -> Path:
     return directory / f"rewinds-{port}"
 
 
+class _Tail(NamedTuple):
+    """Where an open log is to be cut, and the rest as a binary log of its own."""
+
+    log: IO[bytes]
+    begin: int
+    content: bytes
+
+
 class CrashedLog:
     """The binary log of a server that is about to start. Methods block, and raise `Refused` or `OSError`."""
 
-    def __init__(self, process: Process, directory: Path, deadline_s: float) -> None:
+    def __init__(self, process: Process, user: str, directory: Path, deadline_s: float) -> None:
         """Prepare it for the last process of the server; the tail is saved in `directory`.
 
         Args:
+            user: As which the server's files are opened. Root must not: others control their paths.
             deadline_s: When the search gives up, on the monotonic clock.
         """
         self._process = process
         self._directory = directory
         self._deadline_s = deadline_s
         self._locks = ExitStack()
-        self._span: tuple[LogFile, int, int] | None = None
+        self._user = user
+        self._tail: _Tail | None = None
 
     def close(self) -> None:
         """Release the data directory."""
@@ -88,19 +99,25 @@ class CrashedLog:
 
     def is_unclosed(self) -> bool:
         """Return whether the server has ended without closing its binary log."""
-        for index in self._process.log_indexes:
-            names = Path(index).read_text(errors="replace").splitlines()
-            if names and _is_in_use(Path(self._process.identity.data_dir, names[-1])):
-                return True
+        with _acting_as(self._user):
+            for index in self._process.log_indexes:
+                names = Path(index).read_text(errors="replace").splitlines()
+                if names and _is_in_use(Path(self._process.identity.data_dir, names[-1])):
+                    return True
         return False
 
     async def find(self, search: pb.RewindResponse.Search) -> str:
         """Lock the data directory, and return the transactions that a cut would remove; empty = there are none."""
-        self._span = None
+        self._tail = None
+        with _acting_as(self._user):
+            return self._find(search)
+
+    def _find(self, search: pb.RewindResponse.Search) -> str:
         self._lock()
         paths = files_of(self._process, search.log_file)
         if paths[-1].name != search.log_file:
             raise Refused(f"the log ends with {paths[-1]}, but ended with {search.log_file} before the failover")
+        log = self._locks.enter_context(_opened(paths[-1]))
         if not _is_in_use(paths[-1]):
             raise Refused(f"{paths[-1]} was closed, so its transactions are committed")
         history = History(search.server_id, search.server_uuid, "")
@@ -116,37 +133,41 @@ class CrashedLog:
             raise Refused(f"{file.path} has other events after offset {end}")
         if end - begin > LONGEST_TAIL:
             raise Refused(f"the transactions that the primary lacks exceed {LONGEST_TAIL >> 20} MiB")
+        checked = bytearray()
         for events in _grouped(file, begin, end):
+            checked += b"".join(event.raw for event in events)
             gtid = Gtid.of(events[0].kind, events[0].server_id, events[0].body)
             if problem := "is of another server" if not history.is_own(gtid) else _why_not_prepared(events):
                 raise Refused(f"{gtid} {problem}, so the start might not roll it back")
-        self._span = file, begin, end
+        head = bytearray(MAGIC + file.description)
+        # Only this descriptor is written to, so it must have what was read by the path.
+        if (os.pread(log.fileno(), len(head), 0), os.pread(log.fileno(), end - begin, begin)) != (
+            bytes(head),
+            bytes(checked),
+        ):
+            raise Refused(f"{file.path} was replaced meanwhile")
+        head[_FLAGS] &= ~_IN_USE
+        self._tail = _Tail(log, begin, bytes(head + checked))
         return tail.gtid_set
 
     async def save(self, recovery_id: str) -> str:
         """Write the transactions that were found as a binary log, and sync it; return its path."""
-        assert self._span is not None
-        (file, begin, end), path = self._span, saved_tail(self._directory, recovery_id)
-        head = bytearray(MAGIC + file.description)
-        head[_FLAGS] &= ~_IN_USE
-        with file.path.open("rb") as log:
-            events = os.pread(log.fileno(), end - begin, begin)
+        assert self._tail is not None
+        path = saved_tail(self._directory, recovery_id)
         try:
-            replace_file(path, bytes(head) + events)
+            replace_file(path, self._tail.content)
         except OSError as error:
             raise Refused(f"cannot save them in {path}: {error.strerror}") from None
         return str(path)
 
     async def cut(self) -> None:
         """Remove them from the log."""
-        assert self._span is not None
-        file, begin, _ = self._span
-        with _opened(file.path) as log:
-            log.truncate(begin)
-            try:
-                os.fsync(log)
-            except OSError as error:
-                raise Refused(f"{file.path} was cut, but cannot be synced: {error.strerror}") from None
+        assert self._tail is not None
+        self._tail.log.truncate(self._tail.begin)
+        try:
+            os.fsync(self._tail.log)
+        except OSError as error:
+            raise Refused(f"the binary log was cut, but cannot be synced: {error.strerror}") from None
 
     def _lock(self) -> None:
         """Take the locks that a server takes before its crash recovery, and holds until its process has ended."""
@@ -171,8 +192,27 @@ class CrashedLog:
         return next(transactions(file, end, self._deadline_s), None) is None
 
 
+@contextmanager
+def _acting_as(user: str) -> Iterator[None]:
+    """Let root have only the permissions of a user within a block; raise `Refused` if there is no such user."""
+    if os.geteuid() != 0:
+        yield
+        return
+    try:
+        account = pwd.getpwnam(user)
+    except KeyError:
+        raise Refused(f"there is no user {user}; set the user of the server in agent.toml") from None
+    with ExitStack() as restore:
+        restore.callback(os.setgroups, os.getgroups())
+        os.setgroups(os.getgrouplist(user, account.pw_gid))
+        restore.callback(os.setegid, os.getegid())
+        os.setegid(account.pw_gid)
+        restore.callback(os.seteuid, 0)
+        os.seteuid(account.pw_uid)
+        yield
+
+
 def _opened(path: Path) -> IO[bytes]:
-    """Open a file for writing. This runs as root, and the server's user could put a link in its place."""
     return os.fdopen(os.open(path, os.O_RDWR | os.O_NOFOLLOW), "r+b", buffering=0)
 
 

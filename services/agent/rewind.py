@@ -26,7 +26,7 @@ from services.agent.crashed_log import CrashedLog, drop_in_marker
 from services.agent.errors import Refused
 from services.agent.memory import Facts, Memory
 from services.agent.process import Process, own_age_s
-from services.agent.settings import AgentSettings, read_settings, settings_file
+from services.agent.settings import AgentSettings, ServerSettings, read_settings, settings_file
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import DependencyUnavailable
@@ -36,6 +36,8 @@ from services.shared.runtime.private_files import replace_file
 LIMIT_S: Final = 4.5
 """From the start of the process. The drop-in kills it after 5 s, in case it is stuck in a system call."""
 _AGAIN_S: Final = 0.2
+_USER: Final = "mysql"
+"""Unless `agent.toml` names another one. The user that the agent has learned is no evidence: it can forge that."""
 
 
 class Log(Protocol):
@@ -113,8 +115,8 @@ class Rewind:
         return saved_file
 
 
-def _server_of(settings: AgentSettings, facts: Facts, arguments: list[str]) -> tuple[int, Process]:
-    """Return the port and the last process of the server that starts; raise `Refused`."""
+def _server_of(settings: AgentSettings, facts: Facts, arguments: list[str]) -> tuple[ServerSettings, Process]:
+    """Return the settings and the last process of the server that starts; raise `Refused`."""
     servers = [server for server in settings.servers if arguments in ([], [str(server.port)])]
     if len(servers) != 1:
         ports = ", ".join(str(server.port) for server in settings.servers)
@@ -124,16 +126,17 @@ def _server_of(settings: AgentSettings, facts: Facts, arguments: list[str]) -> t
         raise Refused(f"the agent has never seen a server at port {server.port}")
     if server.data_dir and os.path.realpath(server.data_dir) != process.identity.data_dir:
         raise Refused(f"the server last ran in {process.identity.data_dir}, not in {server.data_dir}")
-    return server.port, process
+    return server, process
 
 
 def _rewind(settings: AgentSettings, arguments: list[str]) -> str:
     directory, deadline_s = Path(settings.data_dir), time.monotonic() + LIMIT_S - own_age_s()
     facts = Memory(directory / "state.json").facts
-    port, process = _server_of(settings, facts, arguments)
+    server, process = _server_of(settings, facts, arguments)
+    port = server.port
     if not (marker := drop_in_marker(directory, port)).exists():
         replace_file(marker, b"")
-    with closing(CrashedLog(process, directory, deadline_s)) as log:
+    with closing(CrashedLog(process, server.user or _USER, directory, deadline_s)) as log:
         if not log.is_unclosed():
             return "no rewind: the server was shut down normally"
         for file in settings.tls_files:  # Names the file that is missing.

@@ -222,6 +222,7 @@ class SideEffectHandlers:
 
 LockOut = Callable[[], tuple[Step, LeaseGuard] | None]
 """Returns the step that makes a returned server read-only, with the lease for it; None = it must not be sent.
+A step of the kind KILL is not sent while commits wait for replicas there: the fence leaves these to a rewind.
 Called in any thread.
 """
 

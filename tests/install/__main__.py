@@ -223,6 +223,7 @@ async def _add_agent(installation: Installation) -> None:
 async def _start_with_drop_in(installation: Installation) -> None:
     """Start the stand-in as `mysql.service` after a crash. The leader answers through the package's drop-in."""
     machine = installation.agent
+    await machine.run("id mysql || useradd --system mysql")
     (machine.root / "etc/systemd/system/mysql.service").write_text(_SERVER_UNIT)
     (machine.root / "srv/binlog.index").write_text("/srv/binlog.000001\n")
     (machine.root / "srv/binlog.000001").write_bytes(_UNCLOSED_LOG)

@@ -96,7 +96,7 @@ class _ModelAdapter:
         if since.executed_gtid_set != until.executed_gtid_set:
             yield TableChange(Effect.FILLS, "", "")
 
-    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
+    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
         return Export(key, primary)
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:

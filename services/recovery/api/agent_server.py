@@ -23,7 +23,15 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
-from services.recovery.core.servers.agents import AgentFailed, LogOffer, PortRule, TailSearch, host_of, port_rule_of
+from services.recovery.core.servers.agents import (
+    AgentFailed,
+    AgentRefused,
+    LogOffer,
+    PortRule,
+    TailSearch,
+    host_of,
+    port_rule_of,
+)
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
@@ -467,5 +475,5 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         if not result.done():
             raise AgentFailed(f"no result within {within_s:g} s" if stream.responds else "it has stopped responding")
         if error := result.result().error:
-            raise AgentFailed(error)
+            raise AgentRefused(error)
         return result.result()

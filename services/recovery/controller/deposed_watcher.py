@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import islice
@@ -21,7 +22,7 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.model.step import Step
+from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.safety.rewind import why_no_rewind
 from services.recovery.core.steps.fence import lock_out_step
 from services.shared.runtime.clock import utc_now
@@ -141,8 +142,9 @@ class DeposedWatcher:
         step = lock_out_step(instance)
         is_forbidden = self._node.policies.forbids(step, instance, cluster_id, automatic=True)
         is_in_downtime = state.registry.downtime_of(cluster_id, instance.key, now) is not None
-        is_due = is_deposed and not (is_forbidden or is_in_downtime or self._awaits_kill(record, instance))
-        return (step, guard) if is_due else None
+        if not is_deposed or is_forbidden or is_in_downtime:
+            return None
+        return replace(step, kind=StepKind.KILL) if self._awaits_kill(record, instance) else step, guard
 
     def _awaits_kill(self, record: ClusterRecord, instance: Instance) -> bool:
         """Return whether a lock-out would complete waiting commits, which the fence can leave to a rewind instead."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, search_start
+from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, AgentRefused, search_start
 from services.recovery.core.servers.positions import executed, own_transactions, union
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
@@ -119,7 +119,8 @@ async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agent
     try:
         tail = await agents.read_tail(command.instance.key, command.rewind_id)
     except AgentFailed as failure:
-        return RowsResult(command.step.number, StepState.FAILED, error=f"its agent has not sent them: {failure}")
+        kind = RowsResult if isinstance(failure, AgentRefused) else StepResult
+        return kind(command.step.number, StepState.FAILED, error=f"its agent has not sent them: {failure}")
     return await executor.execute(replace(command, tail=tail), guard)
 
 

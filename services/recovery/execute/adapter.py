@@ -67,7 +67,7 @@ class Adapter(Protocol):
             go_on: Called for each event; it may raise an exception to end the reading.
         """
 
-    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
+    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
         """Write the errant transactions of a server to files, or raise `ExportFailed`; `show` gets the progress."""
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:

@@ -24,7 +24,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import Step, StepState
+from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.servers.inventory import Table
 from services.recovery.core.servers.positions import by_position
@@ -104,7 +104,7 @@ from services.shared.mysql.errors import (
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, WaitCause
 
 log = logging.getLogger(__name__)
 
@@ -231,7 +231,8 @@ class StepExecutor:
                 session.open()
             writable = session.await_answer(_HUNG_SERVER_TIMEOUT)
             planned = wanted() if writable and session.holds_lock else None
-            if planned is not None:
+            spares_commits = planned is not None and planned[0].kind is StepKind.KILL
+            if planned is not None and not (spares_commits and session.wait_cause() is WaitCause.SEMI_SYNC):
                 self._lock_out(session, *planned)
             state = session.read_server(instance)
             if state.stalled and not is_still_stalled(session, state):

@@ -10,6 +10,7 @@ from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
+from services.recovery.core.servers.agents import SAVED_TAIL
 from services.recovery.core.servers.inventory import (
     Inventory,
     Table,
@@ -23,7 +24,7 @@ from services.recovery.core.servers.inventory import (
 )
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
-from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, PrepareCommand
+from services.recovery.core.steps.rebuild import CompareCommand, ExportCommand, InventoryResult, PrepareCommand
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.attach import channel_to_copy
 from services.recovery.execute.session import Session
@@ -143,7 +144,7 @@ def _install(work: AnyWork, state: Instance, plugins: Iterable[str]) -> None:
             work.send(SetReadOnly(True))
 
 
-def export(work: AnyWork) -> StepResult:
+def export(work: Work[ExportCommand]) -> StepResult:
     """Write the errant transactions of a server to files on this node."""
 
     def show(progress: str) -> None:
@@ -151,10 +152,16 @@ def export(work: AnyWork) -> StepResult:
         work.session.progress = progress
 
     try:
-        result = work.adapter.export(work.instance.key, work.command.successor, show)
+        result = work.adapter.export(work.instance.key, work.command.successor, show, work.command.rewound)
     except ExportFailed as error:
         return work.failed(f"{error}; its data is kept")
-    return work.done(f"{result} (on {work.command.recovery.node})" if result.path else str(result))
+    outcome = f"{result} (on {work.command.recovery.node})" if result.path else str(result)
+    if work.command.rewound:
+        name = f"{SAVED_TAIL}{work.command.rewind_id}"
+        outcome += (
+            f"; what its rewind has cut is exported by `primacy server errant export {result.server} --saved {name}`"
+        )
+    return work.done(outcome)
 
 
 def clone(work: AnyWork) -> StepResult:

@@ -8,10 +8,13 @@ from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, R
 from services.recovery.execute.work import Work
 from services.recovery.export.errors import ExportFailed
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, ServerUnreachable
+from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.server import WaitCause
 
 
 def find_waiting_commits(work: Work[KillCommand]) -> StepResult:
+    if match_process(work.read(), work.command.process) is not ProcessMatch.SAME:
+        return StepResult(work.number, StepState.SKIPPED, "it has restarted since it was the primary")
     if work.session.wait_cause() is WaitCause.SEMI_SYNC:
         return work.done("its commits wait for replicas")
     return StepResult(work.number, StepState.SKIPPED, "no commit waits for replicas")

@@ -14,8 +14,8 @@ from typing import Final
 
 from services.recovery.export.errors import ExportUnknown, Incomplete, as_export_failure
 from services.recovery.export.events import saved_events
-from services.recovery.export.transactions import connected, only_on, read_log
-from services.shared.mysql.connect import ConnectionSettings
+from services.recovery.export.transactions import Errant, MysqlErrant, connected, only_on, read_log
+from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.private_files import complete_directory, create_private
@@ -62,18 +62,20 @@ def export_to_directory(
     directory: Path,
     progress: Callable[[str], None] = lambda _: None,
     tail: bytes | None = None,
+    rewound: str = "",
 ) -> Export:
     """Write the transactions that a server has and the primary lacks into a new subdirectory, and sync it. Blocks.
 
     Args:
         progress: Gets a sentence up to ten times a second; it may raise an exception to cancel the export.
         tail: A file that a rewind has saved, whose transactions are exported instead.
+        rewound: The GTID set of that rewind. What the log lacks of it is left out.
 
     Raises:
         ExportFailed: The export would not be complete.
     """
     with as_export_failure(server), connected(server, connection) as source, connected(primary, connection) as target:
-        errant = only_on(source, target) if tail is None else None
+        errant = _logged_only_on(source, target, rewound) if tail is None else None
         if errant is not None and not errant.required():
             return Export(server, primary)
         from services.recovery.export import writer  # Most processes never need the decoder.
@@ -88,7 +90,7 @@ def export_to_directory(
                 counts = writer.write_changes(source, target, index, partial, report, rewound=errant is None)
             except sqlite3.Error as error:
                 raise Incomplete(f"{directory}: {error}") from error
-            if errant is not None and only_on(source, target) != errant:
+            if errant is not None and _logged_only_on(source, target, rewound) != errant:
                 raise Incomplete(
                     f"they changed during the export; stop its writes: `primacy server read-only {server} on`"
                 )
@@ -106,6 +108,15 @@ def saved_export(server: InstanceKey, directory: Path, name: str) -> Path:
     if not re.fullmatch(re.escape(_prefix(server)) + r"[0-9T.]{22}Z", name) or not (directory / name).is_dir():
         raise ExportUnknown(str(server), name[:300])
     return directory / name
+
+
+def _logged_only_on(server: MysqlConnection, primary: MysqlConnection, rewound: str) -> Errant:
+    """MySQL reports a committed transaction that a rewind has cut as purged."""
+    errant = only_on(server, primary)
+    if not rewound or not isinstance(errant, MysqlErrant):
+        return errant
+    purged = MysqlGtidSet.parse(server.query("SELECT @@GLOBAL.gtid_purged AS gtids")[0]["gtids"])
+    return MysqlErrant(errant.gtids - (purged & MysqlGtidSet.parse(rewound)))
 
 
 def _gtids_in(tail: bytes) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import getpass
 import json
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,8 +24,12 @@ from lab.nodes.agent import Agent, agent_of, reports
 from lab.nodes.command_line import primacy
 from lab.nodes.outcome import source_of
 from lab.nodes.suite import Suite
+from services.recovery.export.errors import ExportFailed
+from services.recovery.export.rolled_back import first_committed
+from services.shared.mysql.connect import ConnectionSettings
 from services.shared.registry.policy import Durability
 from services.shared.runtime.nodes import Service
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 pytestmark = pytest.mark.timeout(300)
@@ -55,6 +60,17 @@ class World:
 
         retried = (grpc.aio.AioRpcError, pymysql.MySQLError)
         return (await eventually(primary, within=90, retry_on=retried, message=self.logs))[0]
+
+    async def successor(self) -> LabInstance:
+        """Wait until discovery has read the published primary as a writable one; return it."""
+
+        async def primaries() -> list[LabInstance]:
+            (entry,) = (await self.suite.node(1).primaries()).values()
+            seen = (await self.suite.node(1).instances())[entry.endpoint]
+            is_promoted = not (seen.read_only or seen.channels)
+            return [server for server in self.fleet if server.endpoint == entry.endpoint and is_promoted]
+
+        return (await eventually(primaries, within=60, retry_on=grpc.aio.AioRpcError, message=self.logs))[0]
 
     async def ended(self, kind: pb.RecoveryKind.ValueType, server: LabInstance) -> pb.Recovery:
         """Wait for the end of a recovery of a server; return the first one."""
@@ -141,7 +157,7 @@ async def world_of(lab: Lab, directory: Path, flavor: Flavor, *options: str) -> 
         await suite.set_policy(
             durability=Durability.STRICT, block_period=timedelta(seconds=1), failure_timeout=timedelta(seconds=2)
         )
-        async with agent_of(suite, directory / "agent", *fleet) as agent:
+        async with agent_of(suite, directory / "agent", *fleet, user=getpass.getuser()) as agent:
             yield World(fleet, suite, agent)
 
 
@@ -193,6 +209,12 @@ async def _hang_with_waiting_commits(world: World, primary: LabInstance) -> None
         report = (await reports(world.suite))[0][primary.endpoint]
         return report.asks_for_rewinds and not report.silent
 
+    async def is_reconciled() -> bool:
+        """A fence beside another recovery uses SQL. On MySQL, one persists the settings after each failover."""
+        last = max(await world.suite.node(1).recoveries(), key=lambda recovery: recovery.start_time.ToNanoseconds())
+        is_due = primary.flavor is Flavor.MYSQL and last.kind != pb.RECOVERY_KIND_RECONCILE
+        return last.HasField("end_time") and not is_due
+
     await world.agent.before_start(primary.port)
     await eventually(asks_for_rewinds, within=30)
     async with world.waiting(primary, _CHANGES):
@@ -203,8 +225,10 @@ async def _hang_with_waiting_commits(world: World, primary: LabInstance) -> None
                 await replica.execute("START REPLICA IO_THREAD")
         await world.command("setting", "set", "recoveries", "on", "--reason", "test")
         assert (await world.ended(pb.RECOVERY_KIND_DEAD_PRIMARY, primary)).epoch, world.logs()
+        await world.successor()
         world.agent.start()
         await eventually(asks_for_rewinds, within=30)
+        await eventually(is_reconciled, within=60, message=world.logs)
         primary.resume()
         fence = await world.ended(pb.RECOVERY_KIND_FORMER_PRIMARY, primary)
         assert "was killed" in step_of(fence, pb.STEP_KIND_KILL).outcome, fence
@@ -240,3 +264,17 @@ async def test_a_commit_that_a_kill_has_completed_keeps_mariadb_out(lab: Lab, tm
         )
         assert "may have the rows" in " ".join((refusal.out + refusal.err).split()), refusal
         assert not await source_of(old)
+
+        await _check_with_a_cascade(await world.successor())
+
+
+async def _check_with_a_cascade(server: LabInstance) -> None:
+    """The log of a cascading delete lacks the rows of the child, so they cannot be checked."""
+    await server.execute(
+        "CREATE TABLE app.child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES app.t (id) ON DELETE CASCADE)",
+        "DELETE FROM app.t WHERE id = 2",
+    )
+    account = server.credentials.management
+    key, settings = InstanceKey(server.host, server.port), ConnectionSettings(account.user, account.password)
+    with pytest.raises(ExportFailed, match="may have cascaded"):
+        await asyncio.to_thread(first_committed, key, _log_of(server).read_bytes(), settings)

@@ -231,6 +231,10 @@ async def test_conflicts_are_withheld_and_incomplete_exports_fail(lab: Lab, tmp_
         pair.export()
     assert set(pair.directory.iterdir()) == complete
 
+    if pair.server.flavor is Flavor.MYSQL:  # It also reports as purged what a rewind has cut after its commit.
+        cut = await pair.server.variable("gtid_purged")
+        assert export_to_directory(pair.key, export.primary, pair.connection, tmp_path, rewound=cut).path is None
+
 
 @pytest.mark.mysql
 async def test_waiting_commits_count_and_maintenance_changes_no_data(lab: Lab, tmp_path: Path) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import getpass
 import math
+import os
 import struct
 import uuid
 from collections.abc import Iterable, Iterator
@@ -67,6 +69,7 @@ class Host:
 
     def __init__(self, directory: Path) -> None:
         self.data, self.saved = directory / "data", directory
+        self.user = getpass.getuser()
         self.data.mkdir()
         (self.data / "ibdata1").touch()
         self.file = self.data / "binlog.2"
@@ -76,7 +79,7 @@ class Host:
     @contextmanager
     def log(self) -> Iterator[CrashedLog]:
         process = Process("", 1, 1, frozenset(), Identity("", "", str(self.data)), (str(self.index),))
-        with closing(CrashedLog(process, self.saved, math.inf)) as log:
+        with closing(CrashedLog(process, self.user, self.saved, math.inf)) as log:
             yield log
 
     async def rewind(self) -> str:
@@ -200,3 +203,25 @@ async def test_a_tail_that_cannot_be_saved_is_not_cut(host: Host, tmp_path: Path
         await asyncio.to_thread(fill, disk / "ballast")
         host.saved = disk
         await host.refuses(log_of(mysql(1) + mysql(2)), "No space left")
+
+
+async def test_files_that_the_user_of_the_server_may_not_write_are_not_cut(host: Host) -> None:
+    if os.geteuid() != 0:
+        raise MissingPrerequisite("a change of the user needs root")
+    host.user = "nobody"
+    host.file.write_bytes(content := log_of(mysql(1) + mysql(2)))
+    with pytest.raises((Refused, PermissionError), match="Permission denied"):
+        await host.rewind()
+    assert host.file.read_bytes() == content
+    assert os.geteuid() == 0
+
+
+async def test_a_file_that_replaces_the_log_after_the_search_is_not_cut(host: Host) -> None:
+    host.file.write_bytes(log_of(mysql(1) + mysql(2)))
+    search = pb.RewindResponse.Search(gtid_set=f"{UUID}:1", log_file="binlog.2", server_id=1, server_uuid=str(UUID))
+    with host.log() as log:
+        await log.find(search)
+        host.file.rename(host.data / "moved")
+        host.file.write_bytes(bytes(10_000))
+        await log.cut()
+    assert host.file.read_bytes() == bytes(10_000)

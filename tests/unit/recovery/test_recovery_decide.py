@@ -520,12 +520,21 @@ WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
 COPIES = {"rebuild_automatically": True}
 UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
 TIMED_OUT = replica("a", sql_state=ThreadState.OFF, sql_errno=1205, **ON)
-CRASHED = replace(DETACHED, reading=UNREADABLE, semi_sync=replace(SEMI_SYNC, wait_point="AFTER_SYNC"))
+CRASHED = replace(
+    BY_HAND,
+    reading=UNREADABLE,
+    semi_sync=replace(SEMI_SYNC, wait_point="AFTER_SYNC"),
+    settings=ServerSettings(sync_binlog=1, flush_log_at_commit=1),
+)
 WAITED = AcknowledgedTransactions(
     AcknowledgedState.BOUNDED, gtids(100), UNTIL_ACKNOWLEDGED, log_position=BinlogPosition("binlog.000001", 4)
 )
 STARTING: dict[str, Any] = {"record": recorded(Role.DEPOSED, a={"acknowledged": WAITED}), "tail": f"{A.server_uuid}:1"}
 BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
+    "its rewind is not checked, and it is attached by hand": (
+        (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
+        {"record": recorded(Role.FENCED, a={"rewound": "0-99-101"})}, Row.NOT_ROLLED_BACK, {"a": Role.DIVERGED},
+    ),
     "crashed primary is about to start": ((UP, CRASHED), STARTING, Row.REWIND, RecoveryKind.REWIND),
     "the same, but the cluster is only watched": ((UP, CRASHED), {**STARTING, "mode": Mode.OBSERVE}, Row.REWIND, {}),
     "member of a group is writable": (

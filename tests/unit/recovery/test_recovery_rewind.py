@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions
-from services.recovery.core.safety.rewind import needs_row_check, why_no_rewind, why_tail_stays
+from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
@@ -35,12 +36,17 @@ from tests.support.recovery.topologies import (
 )
 
 WAITS = replace(SEMI_SYNC, wait_point="AFTER_SYNC")
+FLUSHES = ServerSettings(sync_binlog=1, flush_log_at_commit=1)
 BOUND = AcknowledgedTransactions(
     AcknowledgedState.BOUNDED, gtids(100), NOW + timedelta(days=1), log_position=BinlogPosition("binlog.000001", 4)
 )
-OLD, NEW, OTHER = primary(semi_sync=WAITS), replica("a", read_only=False, channels=()), replica("b", source=key("a"))
+OLD, NEW, OTHER = (
+    primary(semi_sync=WAITS, settings=FLUSHES),
+    replica("a", read_only=False, channels=()),
+    replica("b", source=key("a")),
+)
 MARIADB: dict[str, Any] = {
-    "old": mariadb_primary(semi_sync=WAITS),
+    "old": mariadb_primary(semi_sync=WAITS, settings=FLUSHES),
     "new": mariadb_replica(
         "a",
         read_only=False,
@@ -88,7 +94,12 @@ OBJECTIONS: dict[str, dict[str, Any]] = {
     "may have timed out": {"acknowledged": replace(BOUND, until_time=NOW)},
     "history is not known": {"forked": True},
     "not AFTER_SYNC": {"old": replace(OLD, semi_sync=replace(WAITS, wait_point="AFTER_COMMIT"))},
-    "encrypted": {"old": replace(OLD, settings=ServerSettings(binlog_encryption=True))},
+    "encrypted": {"old": replace(OLD, settings=replace(FLUSHES, binlog_encryption=True))},
+    "flush each commit": {"old": replace(OLD, settings=replace(FLUSHES, flush_log_at_commit=2))},
+    "seen not to wait": {"old": replace(OLD, semi_sync=replace(WAITS, source_enabled=False))},
+    "with a fence": {"old": replace(OLD, read_only=True)},
+    "a fence that completes": {**MARIADB, "old": replace(MARIADB["old"], tx_read_only=True)},
+    "seen to have committed": {"old": replace(OLD, executed_gtid_set=gtids(101))},
     "8.0.17": {"old": replace(OLD, version="8.0.16")},
     "binlog_format": {**MARIADB, "old": replace(MARIADB["old"], binlog_format="MIXED")},
     "no confirmed primary": {"new": replace(NEW, read_only=True)},

@@ -11,6 +11,7 @@ from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
 
 
 class State(enum.Enum):
@@ -82,3 +83,13 @@ def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
     """Return the transactions that the primary had when it was confirmed, and lacks now; None: none are recorded."""
     had = parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
     return None if had is None else without(had, executed(reading))
+
+
+def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
+    """Return whether a server may have the rows of transactions that a rewind has cut, although it lacks their GTIDs.
+
+    MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
+    also keeps them in InnoDB, so that the usual comparison finds a committed one.
+    """
+    is_rewound = record is not None and bool(record.rewound) and record.role is not Role.COPYING
+    return is_rewound and server.flavor is Flavor.MARIADB

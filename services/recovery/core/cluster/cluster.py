@@ -16,7 +16,7 @@ from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.cluster.classify import State, classify, is_forked
+from services.recovery.core.cluster.classify import State, classify, is_forked, needs_row_check
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
@@ -257,6 +257,8 @@ class Cluster:
             return "a copy to it was not completed"
         if self.is_forked(instance):
             return FORKED
+        if needs_row_check(self.record_at(instance.key), instance):
+            return "it may have the rows of transactions that its rewind has cut"
         if standby := self.standby_of(instance.key):
             return f"it belongs to {standby}, not to {self.active_subcluster}"
         if instance.promotion_rule is PromotionRule.MUST_NOT:

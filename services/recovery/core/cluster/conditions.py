@@ -6,7 +6,7 @@ The first line of each docstring explains the condition in `docs/concepts/roles.
 from __future__ import annotations
 
 from services.recovery.core.cluster import evidence
-from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
+from services.recovery.core.cluster.classify import State, lost_of_record, needs_row_check, new_setback
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
@@ -102,6 +102,11 @@ def shares_history(member: Member, known: DecisionInput) -> bool:
 def has_skipped(member: Member, _: DecisionInput) -> bool:
     """MariaDB: a primary took a write before its promotion, and its position was past that write."""
     return bool(member.record.skipped)
+
+
+def may_have_cut_rows(member: Member, _: DecisionInput) -> bool:
+    """MariaDB: a rewind has cut transactions from its log, and no check has shown that their rows are gone."""
+    return member.instance is not None and needs_row_check(member.record, member.instance)
 
 
 def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:

@@ -83,6 +83,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.FORK_ACCEPTED, PRIMARY, SAME, [it.primary_stays_forked], do.accept_fork),
     Rule(Row.WRITER_BY_DESIGN, OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
     Rule(Row.SKIPPED, REPLICAS + FENCED + DIVERGED, ANY, [it.has_skipped], Role.DIVERGED),
+    Rule(Row.NOT_ROLLED_BACK, REPLICAS + FENCED + DIVERGED, ANY, [it.may_have_cut_rows], Role.DIVERGED),
     Rule(Row.CLAIM_OUTLASTED, CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
     Rule(Row.BRANCH, CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
     Rule(Row.PROMOTED_BY_HAND, REPLICAS + CLAIMED, SAME, [it.is_promoted], Role.CLAIMED),

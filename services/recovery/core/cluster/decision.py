@@ -41,6 +41,7 @@ class Row(enum.Enum):
     FORK_ACCEPTED = enum.auto()
     WRITER_BY_DESIGN = enum.auto()
     SKIPPED = enum.auto()
+    NOT_ROLLED_BACK = enum.auto()
     CLAIM_OUTLASTED = enum.auto()
     BRANCH = enum.auto()
     PROMOTED_BY_HAND = enum.auto()

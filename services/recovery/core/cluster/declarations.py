@@ -228,7 +228,7 @@ def same_data(record: ClusterRecord, server: Instance) -> Declaration:
     member = record.member(server.server_uuid)
     if member is None or member.role is Role.PRIMARY:
         raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
-    if not (is_forked(member, server) or member.skipped):
+    if not (is_forked(member, server) or member.skipped or member.rewound):
         return Declaration((f"the GTIDs of {server.key} are not in doubt",))
     confirmed = replace(member.with_data_of_primary(), process=server.process)
     note = confirmed if server.read_only else confirmed.unconfirmed()

@@ -12,13 +12,12 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.classify import is_forked
+from services.recovery.core.cluster.classify import is_forked, needs_row_check
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.rewind import needs_row_check
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import Unknown, compare, skipped_writes, why_cannot_catch_up
@@ -31,7 +30,6 @@ UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
 _PAUSES: Final = {
     RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
-    RecoveryKind.REWIND: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
     RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
@@ -243,7 +241,8 @@ def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> Me
     The pause doubles with each failure. A fence counts even if it succeeds: it may not last.
     """
     kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FORMER_PRIMARY and recovery.started_by == AUTOMATIC
-    if kind in _ONLY_REQUESTED or kind is RecoveryKind.RECONCILE or recovery.cancelled_by.startswith(PREEMPTED_BY):
+    is_paced = kind in (RecoveryKind.RECONCILE, RecoveryKind.REWIND)  # A rewind is tried once for each start.
+    if kind in _ONLY_REQUESTED or is_paced or recovery.cancelled_by.startswith(PREEMPTED_BY):
         return member
     if recovery.state.promoted and not is_fence:
         return member.without_back_off() if member.failed_kind is kind else member

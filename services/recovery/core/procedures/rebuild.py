@@ -20,7 +20,7 @@ from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import InstallPlugin, dialect_of
-from services.recovery.core.steps.rebuild import CompareCommand, InventoryResult, clone_operations
+from services.recovery.core.steps.rebuild import CompareCommand, ExportCommand, InventoryResult, clone_operations
 from services.recovery.core.steps.verify import verify_step
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
@@ -97,7 +97,8 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     if is_limited and not is_unacknowledged_surplus(exported, run.cluster.record_at(run.recovery.failed)):
         raise Abort("it has further errant transactions, which clients may have seen committed")
     if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
-        yield from require(Step(0, StepKind.EXPORT, run.recovery.failed))
+        step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
+        yield from require(ExportCommand(step, rewound=record.rewound, rewind_id=record.rewind_id) if record else step)
 
     yield from _detach(run)
     yield from fence(run)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
@@ -20,7 +21,6 @@ from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.durability import awaited_servers
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.safety.rewind import needs_row_check
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step

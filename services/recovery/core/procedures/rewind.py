@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.model.plan import ExtraTransactions, LossState
-from services.recovery.core.model.step import RecoveryState, Step, StepKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.rewind import needs_row_check, why_no_rewind
-from services.recovery.core.steps.rewind import CheckRowsCommand, RowsResult
+from services.recovery.core.safety.rewind import tail_search, why_no_rewind
+from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
 from services.shared.topology.role import Role
 
 
@@ -27,19 +28,21 @@ def rewind(run: Run) -> Procedure[None]:
 
 def kill_for_rewind(run: Run) -> Procedure[bool]:
     """Kill a former primary whose waiting commits a rewind could remove; return whether its process has ended."""
-    member = run.situation().cluster.member_at(run.recovery.failed)
+    cluster = replace(run.situation().cluster, changed_times={})  # The rewind itself waits for current readings.
+    member = cluster.member_at(run.recovery.failed)
     if not run.asks_for_rewinds or member is None or run.recovery.last_step(StepKind.FENCE) is not None:
         return False
-    if run.old_primary.read_only or why_no_rewind(member, run.policy, run.now):
+    if why_no_rewind(member, run.policy, run.now) or isinstance(tail_search(member, cluster), str):
         return False
-    return run.is_done(StepKind.KILL) or (yield from execute(Step(0, StepKind.KILL, member.key))).done
+    kill = KillCommand(Step(0, StepKind.KILL, member.key), process=member.record.process)
+    return run.is_done(StepKind.KILL) or (yield from execute(kill)).done
 
 
 def check_rows(run: Run) -> Procedure[None]:
     """After a comparison that has found no errant transactions, count those of a rewind unless their rows are gone.
 
     Raises:
-        Abort: The server did not respond, so the check must be repeated.
+        Abort: The server or its agent did not respond, so the check must be repeated.
     """
     record, loss = run.cluster.record_at(run.recovery.failed), run.recovery.loss
     if record is None or loss is None or loss.gtid_set or not needs_row_check(record, run.old_primary):
@@ -50,10 +53,11 @@ def check_rows(run: Run) -> Procedure[None]:
     )
     if result.done:
         return
-    if not isinstance(result, RowsResult):
+    if not isinstance(result, RowsResult) and run.recovery.kind is not RecoveryKind.REBUILD:  # A copy needs no agent.
         raise Abort(f"its rows were not checked after its rewind: {result.error}")
     reason = f"a rewind has cut them from its binary log, but it may have their rows: {result.error}"
-    if result.committed or (record.errant is not None and record.errant.possibly_acknowledged == record.rewound):
+    is_committed = isinstance(result, RowsResult) and result.committed
+    if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == record.rewound):
         extra = ExtraTransactions(possibly_acknowledged=record.rewound, reason=reason)
     else:
         extra = ExtraTransactions(never_acknowledged=record.rewound, reason=reason)

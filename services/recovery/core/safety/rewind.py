@@ -8,7 +8,7 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.servers.agents import TailSearch
 from services.recovery.core.servers.positions import common, parsed
 from services.recovery.core.steps.operations import dialect_of
@@ -43,11 +43,20 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
         return "its history is not known"
     if server.semi_sync.wait_point != "AFTER_SYNC":
         return "its wait point is not AFTER_SYNC, so it has committed before it waited"
+    if not (server.semi_sync.source_enabled and server.semi_sync.source_status) or _was_fenced(server):
+        return "it has been seen not to wait for replicas, or with a fence that completes its commits"
+    if not flushes_each_commit(server):  # Its tables could lack what stays in its log, and nothing would show that.
+        return "it is not known to flush each commit"
     if server.settings is not None and server.settings.binlog_encryption:
         return "its binary log is encrypted"
     if server.flavor is Flavor.MARIADB:
         return "" if server.binlog_format == "ROW" else "on MariaDB, a rewind needs binlog_format = ROW"
     return "" if dialect_of(server).version >= _GTIDS_IN_INNODB else "a rewind needs MySQL 8.0.17 or later"
+
+
+def _was_fenced(server: Instance) -> bool:
+    """MySQL's `offline_mode` alone leaves commits waiting."""
+    return bool(server.read_only) or (server.flavor is Flavor.MARIADB and server.is_partly_fenced)
 
 
 def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
@@ -57,6 +66,9 @@ def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
         return "its history is not known"
     if primary is None or primary.reading is None or not cluster.is_led or primary.has_restarted or primary.is_forked:
         return "the cluster has no confirmed primary"
+    fence_time = cluster.waits_in_doubt.get(member.key)
+    if fence_time is not None and (acknowledged.found_time is None or fence_time >= acknowledged.found_time):
+        return "a fence may have ended its wait for replicas"
     at_most = replace(server, executed_gtid_set=acknowledged.gtid_set, mariadb_gtid_state=None)
     if not isinstance(compare(at_most, primary.reading), Same):
         return f"{primary.key} is not known to have all that it may have acknowledged"
@@ -81,6 +93,8 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
     tail, kept = (parsed(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
     if len(gtid_set) > _LONGEST_SET or not tail or kept is None or common(tail, kept):
         return "its agent has not named transactions that only it has"
+    if member.instance.flavor is Flavor.MYSQL and _may_have(member.instance, gtid_set):  # MariaDB shows waiting ones.
+        return f"it was seen to have committed some of {gtid_set}"
     if member.record.rewound not in ("", gtid_set):
         return f"another rewind has been ordered, of {member.record.rewound}"
     for other in (other for other in cluster.others if other.record.server_uuid != member.record.server_uuid):
@@ -113,13 +127,3 @@ def _newest(server: Instance) -> dict[tuple[int, int], int]:
     """Return the last sequence number that a MariaDB server has of each domain and writer."""
     state = server.mariadb_gtid_state
     return newest_by_server(f"{_received(server)},{state.binlog_state if state else ''}")
-
-
-def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
-    """Return whether a server may have the rows of transactions that a rewind has cut, although it lacks their GTIDs.
-
-    MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
-    also keeps them in InnoDB, so that the usual comparison finds a committed one.
-    """
-    is_rewound = record is not None and bool(record.rewound) and record.role is not Role.COPYING
-    return is_rewound and server.flavor is Flavor.MARIADB

@@ -24,6 +24,10 @@ class AgentFailed(Exception):
     """An agent has refused an action or has not responded; the text is the reason."""
 
 
+class AgentRefused(AgentFailed):
+    """The agent has responded with an error, so another attempt would not help."""
+
+
 @dataclass(frozen=True, slots=True)
 class LogOffer:
     """The transactions that a replica lacks, and where it can fetch them; fields as in `AgentResult`."""

@@ -44,10 +44,14 @@ class PrepareCommand(ChannelCommand):
     hold = timedelta(seconds=30)
 
 
+@dataclass(frozen=True, kw_only=True)
 class ExportCommand(DataCommand):
-    """Write the errant transactions of a server to files."""
+    """Write the errant transactions of a server to files; `rewound` and `rewind_id` are those of its record."""
 
     kind = StepKind.EXPORT
+
+    rewound: str = ""
+    rewind_id: str = ""
 
 
 class CopyCommand(DataCommand):

@@ -11,11 +11,18 @@ from services.recovery.core.steps.rebuild import DataCommand
 from services.shared.topology.instance import Instance
 
 
+@dataclass(frozen=True, kw_only=True)
 class KillCommand(Command):
-    """Let the agent kill a server if its commits wait for replicas: a fence by SQL would complete them."""
+    """Let the agent kill a server if its commits wait for replicas: a fence by SQL would complete them.
+
+    Attributes:
+        process: The one that was the primary. The log of any other one is not rewound.
+    """
 
     kind = StepKind.KILL
     hold = timedelta(seconds=10)
+
+    process: int
 
 
 class RewindCommand(Command):

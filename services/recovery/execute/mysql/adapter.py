@@ -136,8 +136,10 @@ class MysqlAdapter:
     def _export_connection(self) -> ConnectionSettings:
         return replace(self._settings.connection, connect_timeout=self._settings.limits.replica)
 
-    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
-        return export_to_directory(key, primary, self._export_connection, self._settings.export_dir, show)
+    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
+        return export_to_directory(
+            key, primary, self._export_connection, self._settings.export_dir, show, rewound=rewound
+        )
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:
         from services.recovery.export.rolled_back import first_committed  # Most processes never need the decoder.
