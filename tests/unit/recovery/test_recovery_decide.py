@@ -709,6 +709,17 @@ def test_only_an_operator_cancels_for_good() -> None:
     assert failed(RecoveryKind.REJOIN, 1, cancelled_by=f"{PREEMPTED_BY}p").next_try_time is None
 
 
+def test_failed_reopening_does_not_cancel_what_is_owed() -> None:
+    pause = {
+        "failed_kind": RecoveryKind.READ_ONLY_PRIMARY,
+        "failures": 1,
+        "next_try_time": utc_now() + timedelta(hours=1),
+    }
+    decision = decided(UP, A, record=recorded(p={"owes_writes": True, **pause}))
+    assert all(note.owes_writes for note in decision.notes)
+    assert [wait.blocked.blocker for wait in decision.waits] == [BlockerKind.LAST_ATTEMPT_FAILED]
+
+
 def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> None:
     record = record_of(UP)
     record = replace(record, members=(*record.members, failed(RecoveryKind.REJOIN, 1, cancelled_by="ada")))

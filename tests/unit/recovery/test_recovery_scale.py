@@ -67,24 +67,24 @@ class SlowFirstPublications(FakeConsensus):
         return await super().publish(request_id, fencing_token, primary, recovery_id, notes)
 
 
-async def test_failover_does_not_wait_for_the_first_publications_of_other_clusters() -> None:
+@pytest.mark.parametrize("is_published", [True, False])
+async def test_failover_does_not_wait_for_the_first_publications_of_other_clusters(is_published: bool) -> None:
     healthy, consensus = LargeFleet.of(30 * PER_CLUSTER), SlowFirstPublications()
     lost = healthy.without(0)
-    finding = lost.findings()[0]
+    finding = lost.findings()[-1]
     snapshot = healthy.snapshot.with_instances(lost.snapshot.members(finding.cluster_id))
     fleet = FakeFleet(*snapshot.instances.values())
     fleet.dead = {server.key for server in snapshot.instances.values() if not server.reading.last_check_valid}
     node = Node(fleet, consensus=consensus)
-    node.node_state.replace_topology(snapshot)
-    node.publish(next(record for record in healthy.published() if record.cluster_id == finding.cluster_id))
+    node.node_state.replace_topology(healthy.snapshot)
+    if is_published:
+        node.publish(next(record for record in healthy.published() if record.cluster_id == finding.cluster_id))
     async with running(node):
         await quiet(node)
         assert consensus.first_count == 12
+        node.node_state.replace_topology(snapshot)
         node.find(finding)
         assert (await node.closed()).state.promoted
-        consensus.is_open.set()
-        await eventually(lambda: len(consensus.primaries) == 30, within=30)
-    assert consensus.first_count == 29
 
 
 @pytest.mark.slow

@@ -217,6 +217,12 @@ async def test_hook_that_may_veto_keeps_the_recovery_from_being_begun() -> None:
         assert not node.consensus.records
 
 
+async def test_hook_that_may_veto_is_no_obstacle_before_a_failure() -> None:
+    both = side_effect_handlers(FakeCompanion(), hook(POINT, "page"), detection_may_veto=True)
+    async with running(Node(dead_primary(), side_effect_handlers=both)) as node:
+        assert not node.app.gates_ahead(primary(), FINDING.observation)
+
+
 async def test_hook_that_may_veto_and_does_not_lets_the_recovery_begin() -> None:
     companion = FakeCompanion()
     both = side_effect_handlers(companion, hook(POINT, "page"), detection_may_veto=True)
