@@ -365,6 +365,28 @@ async def test_a_replica_is_ahead_of_its_new_source(servers: RealServers) -> Non
     )
 
 
+async def test_a_source_lacks_its_own_domain(servers: RealServers) -> None:
+    """MariaDB accepts the replica, and refuses it at the first transaction of that domain."""
+    await check(
+        servers, *attach("c", "a"), Write("a", 1), Send("b", op.SetReadOnly(False)), *repoint("c", "b"), Write("b", 2)
+    )
+
+
+async def test_a_source_lacks_another_domain(servers: RealServers) -> None:
+    """MariaDB sends its own domain, and refuses the replica at the first transaction of the other one."""
+    await check(
+        servers,
+        *(Send(server, op.SetReadOnly(False)) for server in "bc"),
+        Write("c", 1),
+        Write("b", 2),
+        *attach("b", "a"),
+        *attach("c", "b", using_gtid="current_pos"),
+        Write("b", 3),
+        Write("a", 5),
+        other_domain=("a", "c"),
+    )
+
+
 async def test_a_duplicate_row_stops_the_applier(servers: RealServers) -> None:
     await check(
         servers,

@@ -71,11 +71,13 @@ class History:
 
     Attributes:
         filtered: The servers with `replicate_ignore_db = reports`.
+        other_domain: The MariaDB servers with `gtid_domain_id = 1`.
         also: The `OPTIONAL` fields that are compared, such as `a.commit_wait`.
     """
 
     actions: tuple[Action, ...]
     filtered: tuple[str, ...] = ()
+    other_domain: tuple[str, ...] = ()
     also: tuple[str, ...] = ()
 
 

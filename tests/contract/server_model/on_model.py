@@ -52,8 +52,9 @@ class _ModelServers:
         self._servers: dict[str, Server] = {}
         for server_id, name in enumerate(NAMES, 1):
             options = Variables(read_only=server_id > 1, super_read_only=server_id > 1)
+            domain = int(release.mariadb and name in history.other_domain)
             self._servers[name] = Server(
-                self.world, name, server_id, release, options, has_filter=name in history.filtered
+                self.world, name, server_id, release, options, has_filter=name in history.filtered, domain=domain
             )
             self._servers[name].start()
         self._names = Names(

@@ -320,6 +320,7 @@ class RealServers:
         if dialect.mariadb:
             clearing = ["SET GLOBAL gtid_slave_pos = '', GLOBAL init_slave = ''"]
             clearing.append(f"SET GLOBAL replicate_ignore_db = '{schema}'")
+            clearing.append(f"SET GLOBAL gtid_domain_id = {server.name in self._history.other_domain:d}")
         else:
             clearing = ["RESET PERSIST", "SET GLOBAL offline_mode = OFF"]
             clearing.append(f"CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = ({schema})")

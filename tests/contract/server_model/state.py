@@ -52,7 +52,7 @@ class Names:
         """Return the parts of a GTID set of either flavor, with names for their origins."""
         if text is None:
             return None
-        origin = re.compile(r"^[0-9a-f-]{36}|(?<=^0-)\d+")
+        origin = re.compile(r"^[0-9a-f-]{36}|(?<=^\d-)\d+")
         parts = filter(None, "".join(text.split()).split(","))
         return sorted(origin.sub(lambda match: self.identities[match[0]], part) for part in parts)
 

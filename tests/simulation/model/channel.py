@@ -266,9 +266,9 @@ class Channel:
         source.dumps = [*(other for other in source.dumps if other.server_id != server.server_id), dump]
         self.io_state, self.io_errno, self.has_half = ThreadState.ON, 0, False
         self.is_new, heard_s = False, world.now_s
-        is_unchecked = (
-            source.release.mariadb and source.domain in self.received and _lacks_domain(source, source.domain)
-        )
+        unchecked_domains = [
+            domain for domain in self.received if source.release.mariadb and _lacks_domain(source, domain)
+        ]
 
         def is_linked() -> bool:
             return server.runs and not server.stalled and world.is_open(server.host, source.host)
@@ -281,7 +281,7 @@ class Channel:
 
         while session.is_open or not is_linked():
             if dump.sent == len(source.data.history) and is_flowing():
-                self._reach(source.data.end)
+                self._reach_end_of(source)
             timeout_s = heard_s + server.variables.net_timeout_s - world.now_s
             if timeout_s <= 0 and server.runs and not server.stalled:
                 return
@@ -290,8 +290,8 @@ class Channel:
                     self.heartbeat_count += 1
                     heard_s = self.contact_s = world.now_s
                 continue
-            if is_unchecked and not _lacks_domain(source, source.domain):
-                return  # Its first transaction makes the source check the position, as at a new connection.
+            if not all(_lacks_domain(source, domain) for domain in unchecked_domains):
+                return  # The first transaction of a domain makes the source check the position, as a connection does.
             count = len(source.data.history)
             await asyncio.sleep(world.delay_s(source.host, server.host))
             while dump.sent < count and is_flowing():
@@ -324,12 +324,13 @@ class Channel:
             )
         world.changed()
 
-    def _reach(self, position: BinlogPosition) -> None:
-        self.read_position = position
+    def _reach_end_of(self, source: Server) -> None:
+        self.read_position = position = source.data.end
         if self.sql_state is ThreadState.ON and not self._server.data.relay_log and not self._is_committing:
             self.executed_position = position
             for received in self.received.values():
-                if received.server_id == self._server.server_id:  # MariaDB skips its own transactions, but counts them.
+                # MariaDB skips its own transactions, but counts them.
+                if received.server_id == self._server.server_id and not _lacks_domain(source, received.domain):
                     self._server.data.note_replicated(received)
 
     # The applier.
