@@ -172,7 +172,8 @@ def statements_for(dialect: Dialect, depth: ProbeDepth, last: Instance, *, fresh
     """Return the statements of a probe by name, in order; `fresh`: its connection is new."""
     asked = ProbeDepth.FULL if fresh else depth
     semi_sync = bool(last.semi_sync.source_enabled or last.semi_sync.replica_enabled)
-    is_source = not last.channels or bool(last.replica_reports)
+    # A primary may have a channel from an upstream, and no replica.
+    is_source = not last.channels or bool(last.replica_reports) or last.read_only is False
     return _statements(dialect, asked, semi_sync, last.group is not None, bool(last.channels), is_source)
 
 
