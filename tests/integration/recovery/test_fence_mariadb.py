@@ -8,13 +8,15 @@ from dataclasses import replace
 import pymysql
 import pytest
 
-from lab import Flavor, Lab, LabInstance
+from lab import Flavor, Lab, LabInstance, Writer
 from lab.eventually import eventually
 from lab.replication import replicate
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.steps.upstream import ImportCommand, import_step
 from services.shared.runtime.clock import utc_now
+from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.recovery.writers import ends_with, overriding_writer, tries_again, writers
 
@@ -162,6 +164,33 @@ async def test_fence_binds_a_client_that_overrides_tx_read_only(lab: Lab) -> Non
             finished = await world.execute(former(p, r1))
             assert finished.state is RecoveryState.FAILED, told(finished)
             assert "clients still write" in finished.error
+    finally:
+        world.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_primary_imports_without_replicas_and_acknowledges_nothing(lab: Lab) -> None:
+    upstream, p, ahead = fleet = await lab.deploy("upstream -> p ahead", flavor=Flavor.MARIADB)
+    await p.execute(
+        "SET GLOBAL gtid_domain_id = 1, GLOBAL read_only = 0, GLOBAL rpl_semi_sync_master_wait_point = AFTER_SYNC",
+        "SET GLOBAL rpl_semi_sync_master_timeout = 3600000, GLOBAL rpl_semi_sync_master_enabled = ON",
+    )
+    imported = [-3, -2, -1]
+    for number in imported:
+        await insert(upstream, number)
+    await eventually(lambda: has(ahead, imported), within=10)
+    await eventually(lambda: commits_wait(p), within=10)
+    world = await LabWorld.of(fleet)
+    primary, override = world.snapshot.instances[key_of(p)], "SET SESSION TRANSACTION READ WRITE"
+    command = ImportCommand(import_step(primary, key_of(ahead)), former(ahead, p, RecoveryKind.REJOIN), primary)
+    try:
+        with writers(p, pairs=1) as others, Writer([p], first_id=9_000_000, on_connect=override) as overriding:
+            await eventually(lambda: all(application.offered for application in (*others, overriding)), within=10)
+            result = await world.executor.execute(command, FakeLease(7).guard())
+            assert result.done, result
+            await tries_again(overriding)
+        assert not any(application.count for application in (*others, overriding))
+        assert set(imported) <= set(await rows(p))
     finally:
         world.executor.stop()
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.notes import notes_of_end
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, numbered
+from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.durability import FOREVER
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import (
@@ -24,6 +27,7 @@ from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
 from tests.support.recovery.topologies import (
     NOW,
     READ,
+    RECOVERY,
     UNREADABLE,
     P,
     cluster_of,
@@ -116,6 +120,24 @@ def test_server_that_has_imported_more_waits_unless_the_import_waits_for_it(
     cluster = cluster_of(record=replace(record_of(present(), fenced=ahead), upstreams=(Upstream(IMPORT),)))
     importing = present(semi_sync=semi_sync, upstreams=(channel,))
     assert planned(ahead, importing, kind=RecoveryKind.REJOIN, target=N, cluster=cluster).refusal is refusal
+
+
+@pytest.mark.parametrize(
+    ("history", "is_owed"),
+    [
+        ("import failed", True),
+        ("import done, make_writable unknown", True),
+        ("import done, make_writable done, attach failed", False),
+        ("import done, make_writable done, import unknown", True),
+    ],
+)
+def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(history: str, is_owed: bool) -> None:
+    record, pairs = record_of(present(), fenced=former()), map(str.split, history.split(", "))
+    taken = numbered(Step(0, StepKind(kind), N, state=StepState(state)) for kind, state in pairs)
+    rejoin = replace(RECOVERY, kind=RecoveryKind.REJOIN, successor=N, steps=taken)
+    run = Run(rejoin, cluster_of(record=record), timedelta(seconds=10))
+    run.snapshot, run.now = cluster_of(former(), present()).snapshot, NOW
+    assert any(note.owes_writes for note in notes_of_end(record, run)) is is_owed
 
 
 def clone(*instances: Instance) -> Plan:

@@ -140,7 +140,8 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
         return []
     changes_data = run.recovery.kind.attaches or run.recovery.kind is RecoveryKind.REWIND
     of_steps = notes_of_steps(run, run.recovery.steps) if changes_data else []
-    notes = {member.server_uuid: member for member in (*of_steps, *_roles_at_end(record, run)) if member.server_uuid}
+    at_end = *_roles_at_end(record, run), *_owed_after_import(record, run)
+    notes = {member.server_uuid: member for member in (*of_steps, *at_end) if member.server_uuid}
     if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
         former = notes.get(former.server_uuid, former)
         if (classified := _with_errant(former, run.recovery)) != former:
@@ -202,6 +203,17 @@ def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberReco
             yield replace(member, owes_writes=True)
         elif member.role is Role.REPLICA and not run.recovery.last_step(StepKind.PROMOTE, restore.instance):
             yield replace(member, role=Role.LEFT)
+
+
+def _owed_after_import(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    """Yield a primary that a rejoin has made read-only for its import and not reopened, so that `decide` does."""
+    blocked, opened = run.recovery.last_step(StepKind.IMPORT), run.recovery.last_step(StepKind.MAKE_WRITABLE)
+    if blocked is None or (opened is not None and opened.state is StepState.DONE and opened.number > blocked.number):
+        return
+    assert blocked.instance is not None
+    member = record.member_at(run.snapshot, blocked.instance)
+    if member is not None and member.role is Role.PRIMARY:
+        yield replace(member, owes_writes=True)
 
 
 def _role_after_fence(role: Role, run: Run) -> Role:

@@ -12,18 +12,20 @@ from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
-from services.recovery.core.safety.durability import awaited_servers
+from services.recovery.core.safety.durability import awaited_servers, before_writes
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step
+from services.recovery.core.steps.operations import SetReadOnly
+from services.recovery.core.steps.upstream import import_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
@@ -71,8 +73,9 @@ def plan_rejoin(situation: Situation) -> Plan:
     if obstacle := why_not_attach(server, primary, situation) or why_data_differs(server, primary, situation):
         return refused(situation, (), *obstacle)
     loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
-    steps = [attach_step(server, primary.key)]
-    if _is_last_awaited_replica(server, replace(situation, failed=primary.key)):
+    of_primary = replace(situation, failed=primary.key)
+    steps = [*_import_steps(server, of_primary), attach_step(server, primary.key)]
+    if _is_last_awaited_replica(server, of_primary):
         steps.append(release_step(primary))
     return situation.plan(primary.key, steps, loss, followers=(server.key,))
 
@@ -124,7 +127,7 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
             reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
             return PlanRefusal.QUARANTINED, f"{reason} ({why}): {rebuild}"
         case Has(extra) if not situation.without_imports(extra):
-            if not _may_follow_ahead_of_import(primary):
+            if not _may_follow_ahead_of_import(server, replace(situation, failed=primary.key)):
                 reason = f"{server.key} has imported {extra}, which {primary.key} has not imported yet"
                 return PlanRefusal.SUCCESSOR_LAGGING, f"{reason}; if the import has ended: {rebuild}"
         case Has(extra):
@@ -148,11 +151,31 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
     return None
 
 
-def _may_follow_ahead_of_import(primary: Instance) -> bool:
+def _may_follow_ahead_of_import(server: Instance, of_primary: Situation) -> bool:
     """Return whether a server that has imported more must not wait for the primary, whose import waits for a replica.
 
     A MySQL source skips the transactions that a replica already has. MariaDB refuses such a replica with error 1236.
     """
+    if of_primary.primary.flavor is Flavor.MYSQL:
+        return _import_waits_for_replica(of_primary.primary)
+    return bool(_import_steps(server, of_primary))
+
+
+def _import_waits_for_replica(primary: Instance) -> bool:
     is_importing = bool(primary.upstreams) and all(channel.replicating for channel in primary.upstreams)
-    waits = never_falls_back(primary.semi_sync) and primary.semi_sync.lacks_replicas
-    return is_importing and waits and primary.flavor is Flavor.MYSQL
+    return is_importing and never_falls_back(primary.semi_sync) and primary.semi_sync.lacks_replicas
+
+
+def _import_steps(server: Instance, of_primary: Situation) -> list[Step]:
+    """Return the steps in which a MariaDB primary imports without replicas, if it awaits a server that is ahead.
+
+    Only a wait that primacy enforces is suspended, because every reopening restores that one.
+    """
+    primary = of_primary.primary
+    if not (primary.flavor is Flavor.MARIADB and primary.writable and _import_waits_for_replica(primary)):
+        return []
+    is_ahead = isinstance(compare(server, primary), Has) and not server.upstreams
+    is_awaited = any(awaited.key == server.key for awaited in awaited_servers(of_primary))
+    if not (is_ahead and is_awaited and (wait := before_writes(of_primary, primary))):
+        return []
+    return [import_step(primary, server.key), step_on(primary, StepKind.MAKE_WRITABLE, (*wait, SetReadOnly(False)))]
