@@ -162,7 +162,7 @@ class DiscoveryApp:
         self._poller.suspect(key, cause)
 
     async def discover(self, key: InstanceKey) -> tuple[Instance, frozenset[InstanceKey]]:
-        """Probe a server and all servers reachable from it; return it and every instance found.
+        """Probe a server and all servers reachable from it; return it, with its labels, and every instance found.
 
         Raises:
             InstanceUnreachable, AccountRefused, InstanceNotRead: The server is unknown and cannot be read.
@@ -181,6 +181,7 @@ class DiscoveryApp:
             crawled.update(batch)
             await asyncio.wait([self._poller.probe(one, ProbeDepth.FULL) for one in batch])
             frontier = set().union(*(self._known_neighbours(one) for one in batch))
+        await self._classifier.wait_for(key)
         return self.instance(key), frozenset(crawled & self._topology.instances.keys())
 
     def refused_around(self, keys: Iterable[InstanceKey]) -> dict[InstanceKey, str]:

@@ -140,7 +140,7 @@ class Classifier:
         self._publisher = publishing
         self._runner: QueryRunner | None = None
         self._tasks: asyncio.TaskGroup | None = None
-        self._probe_calls: set[InstanceKey] = set()
+        self._asking: dict[InstanceKey, asyncio.Task[None]] = {}
         self._asked_ns: dict[InstanceKey, int] = {}
         self._paused_ns: dict[InstanceKey, int] = {}
 
@@ -155,7 +155,7 @@ class Classifier:
         if not isinstance(result.outcome, Instance) or result.depth is ProbeDepth.BURST:
             return
         key, now_ns = result.key, result.finished_ns
-        if key in self._probe_calls or now_ns < self._paused_ns.get(key, 0):
+        if key in self._asking or now_ns < self._paused_ns.get(key, 0):
             return
         queries = self._classifiers.dynamic_queries() if result.outcome.channels else {}
         period_ns = int(self._settings.full_probe_period.total_seconds() * 1e9)
@@ -163,15 +163,20 @@ class Classifier:
         if due:
             queries |= self._classifiers.static_queries()
         if queries:
-            self._probe_calls.add(key)
-            self._tasks.create_task(guarded(self._ask(key, queries, now_ns if due else None), str(key)))
+            asking = guarded(self._ask(key, queries, now_ns if due else None), str(key))
+            self._asking[key] = self._tasks.create_task(asking)
+
+    async def wait_for(self, key: InstanceKey) -> None:
+        """Return when the queries that run on a server have ended, each within `query_timeout`, and are published."""
+        if key in self._asking:
+            await asyncio.wait([self._asking[key]])
 
     async def _ask(self, key: InstanceKey, queries: dict[str, str], all_asked_ns: int | None) -> None:
         assert self._runner is not None
         try:
             answers = await self._runner.ask(key, queries)
         finally:
-            self._probe_calls.discard(key)
+            del self._asking[key]
         if key not in self._topology.instances:
             self._runner.forget(key)  # The instance may have been forgotten before the queries started.
             return

@@ -21,10 +21,10 @@ from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
 
 from services.gateway import wrong_tokens
 from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
-from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id, signer_record
+from services.shared.runtime.certificates import AGENT, ROUTER, NodeKeys, PublicKey, key_id, signer_record
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import KEY_REFUSED, ROUTER, Enrollment, EnrollmentRequest, secret_digest
-from services.shared.runtime.roles import Grant, Role
+from services.shared.runtime.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
+from services.shared.runtime.roles import Grant
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
 from services.shared.runtime.trust import member_id_of
@@ -113,8 +113,8 @@ class Enrollments:
                 return Enrollment(b""), {}
             if token.role == str(AGENT):
                 chain = signer.sign_agent(token.user.split(","), key, now)
-            elif token.role == ROUTER:
-                chain = signer.sign(token.user, key, now, _ROUTER_LIFETIME, (), Grant(Role.VIEWER))
+            elif token.role == str(ROUTER):
+                chain = signer.sign(token.user, key, now, _ROUTER_LIFETIME, (), ROUTER)
             else:
                 chain = signer.sign(token.user, key, now, _USER_LIFETIME, (), Grant.of_person(token.role))
             return Enrollment(chain), {"certificate": signer.record(chain)}

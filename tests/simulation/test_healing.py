@@ -64,6 +64,21 @@ def test_replica_that_keeps_stopping_is_started_a_few_times() -> None:
     run(script, "p@dc1 -> r1@dc2", node_count=1)
 
 
+def test_stop_by_command_holds_after_a_restart_without_replication() -> None:
+    async def script(fleet: Fleet) -> None:
+        stopped = fleet.clusters[0].members[1]
+        assert await fleet.workstation.run("policy set fleet --no-start-stopped-replication --reason test")
+        stopped.kill()
+        stopped.start(skips_replica_start=True)
+        await wait(fleet, 6)
+        assert await fleet.workstation.run(f"server replication stop {stopped.key}")
+        assert await fleet.workstation.run("policy set fleet --start-stopped-replication --reason test")
+        await wait(fleet, 6)
+        assert stopped.channel.is_stopped
+
+    run(script, THREE, node_count=1)
+
+
 def test_stop_by_command_outlasts_an_immediate_restart() -> None:
     async def script(fleet: Fleet) -> None:
         _, stopped, other = fleet.clusters[0].members

@@ -186,7 +186,7 @@ async def replica_is_promoted_while_all_nodes_are_down(fleet: Fleet) -> None:
     assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "replica"}
 
 
-@case(READ_ONLY, Row.RESTARTED)
+@case(READ_ONLY, Row.REOPEN)
 async def downtime_ends_as_soon_as_the_restarted_primary_responds(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
     await run(fleet, f"server downtime begin {p.key}")
@@ -198,7 +198,7 @@ async def downtime_ends_as_soon_as_the_restarted_primary_responds(fleet: Fleet) 
     assert not recoveries(fleet, RecoveryKind.DEAD_PRIMARY)
 
 
-@case(READ_ONLY, Row.RESTARTED)
+@case(READ_ONLY, Row.REOPEN)
 async def promoted_server_restarts_and_a_replica_of_its_predecessor_returns_first(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     r2.kill()
@@ -520,7 +520,7 @@ async def replicas_that_an_emptied_mariadb_primary_accepts_are_not_forked(fleet:
     assert sorted(roles(fleet)[name] for name in ("r1", "r2")) == ["primary", "replica"]
 
 
-@case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.SKIPPED, node_count=1)
+@case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.SKIPPED, Row.SKIP_COMPARED, Row.SKIP_ACCEPTED, node_count=1)
 async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await r1.write(await connect(fleet.world, r1.host, r1.key, Account.PRIMACY, 1), None)
@@ -541,6 +541,7 @@ async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: F
     r2.kill()
     await wait(fleet, 8)
     assert fleet.clusters[0].published is p
+    assert roles(fleet) == {"p": "primary", "r1": "deposed", "r2": "diverged"}
 
 
 @case(READ_ONLY, Row.REPORTED)

@@ -294,7 +294,7 @@ def record_from_request(issued: pb.IssuedCertificate | pb.NodeSigner, origin: Or
         return PutItem(origin, "signer", issued.key_id, signer.SerializeToString(deterministic=True))
     names = _patterns(issued.names, "names")
     if [grant.role is Role.NODE for grant in carried(map(typed, names))] != [False]:
-        raise InvalidField("names", "must contain the role of a user or an agent")
+        raise InvalidField("names", "must contain the role of a user, an agent or a router")
     certificate = pb.IssuedCertificate(key_id=issued.key_id, names=names, issuer_key_id=issued.issuer_key_id)
     data, end_ms = certificate.SerializeToString(deterministic=True), _time_ms(issued.expire_time, "expire_time")
     return PutItem(origin, "certificate", issued.key_id, data, end_ms=end_ms)

@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import re
 import shutil
+import stat
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, TypedDict
 
@@ -27,6 +29,7 @@ from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line, strong
 from services.ctl.views.haproxy import (
     HEADING,
+    PROCESS_PATH,
     SCRIPT,
     STATE_FILE,
     USER,
@@ -48,6 +51,7 @@ _UNIT: Final = "haproxy.service"
 _PUBLIC: Final = 0o644
 _CALL_S: Final = 15.0
 _POLL_S: Final = 0.2
+_RESPONSE_S: Final = 3.0
 
 app = typer.Typer(help="Set up the routing of applications through HAProxy, or forget a router.", no_args_is_help=True)
 
@@ -127,7 +131,7 @@ def join(
 
     Run it as root on an application host. It writes haproxy.cfg, its script, and a certificate that can only read and
     is valid for ten years. Repeat it without a token when nodes were added, or for other clusters or options; the
-    former configuration is kept as haproxy.cfg.previous.
+    former configuration is kept as haproxy.cfg.previous, and restored if the reload fails.
     """
     node, invitation = parse_node(group), parse_token(token, "router") if token else None
     directory = directory.absolute()
@@ -151,17 +155,17 @@ def join(
         clusters, endpoints = asyncio.run(read_group())
         gateways = Gateways(endpoints, options.relay_port, tls_parameters(ca_file, certificate))
         content = options.configuration(gateways, clusters).encode()
-        if former not in (b"", content):
-            replace_file(directory / "haproxy.cfg.previous", former)
-        replace_file(directory / SCRIPT, script().encode(), _PUBLIC)
-        replace_file(file, content, _PUBLIC)
-    started = start and directory == _DIRECTORY and has_unit(_UNIT)
-    if started:
-        if options.user and options.state_file == STATE_FILE:
-            _give_state_directory(options.user)
-        systemctl(_UNIT, "enable")
-        systemctl(_UNIT, "reload-or-restart")
-        asyncio.run(_await_relay(options.relay_port))
+        previous, started = directory / "haproxy.cfg.previous", start and directory == _DIRECTORY and has_unit(_UNIT)
+        with restored_on_failure(file, directory / SCRIPT, previous):
+            if former not in (b"", content):
+                replace_file(previous, former)
+            replace_file(directory / SCRIPT, script().encode(), _PUBLIC)
+            replace_file(file, content, _PUBLIC)
+            if started:
+                if options.user and options.state_file == STATE_FILE:
+                    _give_state_directory(options.user)
+                systemctl(_UNIT, "enable")
+                asyncio.run(reload_haproxy(partial(systemctl, _UNIT, "reload-or-restart"), options.relay_port, _CALL_S))
     lines = [line(good("Wrote"), f" {file}.")]
     for number, cluster in enumerate(clusters):
         writes, reads = listeners(options.listen, number)
@@ -196,20 +200,51 @@ def _give_state_directory(user: str) -> None:
             raise CtlError(f"there is no user {user}; repeat the command with --user", Exit.USAGE) from None
 
 
-async def _await_relay(port: int) -> None:
-    """Raise `CtlError` unless HAProxy soon listens: systemd reports success also for a reload that has failed."""
-    deadline_s = monotonic_s() + _CALL_S
-    while monotonic_s() < deadline_s:
-        with contextlib.suppress(OSError):
-            _, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.close()
-            return
+@contextlib.contextmanager
+def restored_on_failure(*files: Path) -> Iterator[None]:
+    """Undo all changes of some files if the block raises: HAProxy's next start must not get what it has rejected."""
+    saved = {file: (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) for file in files if file.exists()}
+    try:
+        yield
+    except BaseException:
+        for file in files:
+            if file in saved:
+                replace_file(file, *saved[file])
+            else:
+                file.unlink(missing_ok=True)
+        raise
+
+
+async def reload_haproxy(reload: Callable[[], object], relay_port: int, within_s: float) -> None:
+    """Call `reload`, and raise `CtlError` unless a new process serves the relay in time.
+
+    systemd reports success also for a reload that has failed, and the old process then keeps listening.
+    """
+    old_process = await relay_process(relay_port)
+    reload()
+    deadline_s = monotonic_s() + within_s
+    while await relay_process(relay_port) in (None, old_process):
+        if monotonic_s() >= deadline_s:
+            raise CtlError(
+                f"HAProxy has not started with the new file, so the former one is restored; see `journalctl --unit "
+                f"{_UNIT}`. If a port is in use, repeat the command with --listen",
+                Exit.UNAVAILABLE,
+            )
         await asyncio.sleep(_POLL_S)
-    raise CtlError(
-        f"HAProxy has not started with the new file; see `journalctl --unit {_UNIT}`. If a port is in use, repeat "
-        "the command with --listen",
-        Exit.UNAVAILABLE,
-    )
+
+
+async def relay_process(port: int) -> int | None:
+    """Return the ID of the HAProxy process that serves the relay on a port of loopback; None: none responds."""
+    try:
+        async with asyncio.timeout(_RESPONSE_S):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            with contextlib.closing(writer):
+                writer.write(f"GET {PROCESS_PATH} HTTP/1.0\r\n\r\n".encode())
+                response = await reader.read()
+    except OSError:
+        return None
+    body = response.partition(b"\r\n\r\n")[2]
+    return int(body) if body.isdigit() else None
 
 
 @command(app, "haproxy")

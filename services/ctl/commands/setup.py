@@ -35,8 +35,8 @@ from services.ctl.session import CommandSession, OptionGroup, Output, OutputOpti
 from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
 from services.ctl.views.access import SHOWN_DIGITS
-from services.shared.runtime.certificates import AGENT, NodeKeys, names_in
-from services.shared.runtime.enrollment import ROUTER, Invitation, authority_pin, secret_digest
+from services.shared.runtime.certificates import AGENT, ROUTER, NodeKeys, names_in
+from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.roles import CERTIFICATE_REFUSED
@@ -350,7 +350,7 @@ async def invite(
         hosts = [_parse_host(host) for host in agent.split(",")]
         kind, name, grant, place = "agent", ",".join(hosts), str(AGENT), f"as root on {hosts[0]}"
     elif router:
-        kind, name, grant, place = "router", router, ROUTER, f"as root on {router}"
+        kind, name, grant, place = "router", router, str(ROUTER), f"as root on {router}"
     else:
         kind, name, grant, place = "join", "", "", "on the new node"
     if user or router:

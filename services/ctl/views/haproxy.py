@@ -14,6 +14,8 @@ from urllib.parse import quote
 SCRIPT: Final = "primacy.lua"
 HEADING: Final = "# Made by `primacy router`."
 """The start of each configuration."""
+PROCESS_PATH: Final = "/process"
+"""The relay responds to it with the ID of its process."""
 USER: Final = "haproxy"
 """The user and the group that HAProxy's packages create."""
 STATE_FILE: Final = Path("/var/lib/haproxy/primacy.routes")
@@ -90,6 +92,7 @@ def configuration(
         port=gateways.relay_port,
         state_file=shlex.quote(str(state_file)),
         script=SCRIPT,
+        process_path=PROCESS_PATH,
         servers=_gateway_servers(gateways),
     )
     if gateways.follows_dns:
@@ -157,6 +160,8 @@ listen primacy_gateways
     timeout connect 3s
     timeout client 5s
     timeout server 5s
+    # By this, `primacy router join` sees whether a reload has succeeded.
+    http-request return status 200 content-type text/plain lf-string %pid if {{ path {process_path} }}
     http-request deny unless {{ path_beg /routes/ }}
     use-server %[req.hdr(primacy-gateway)] if TRUE
 {servers}

@@ -122,7 +122,9 @@ def _remaining(
         return replace(setback, reused=True)
     lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
     if setback.of_replica:
-        return setback if lacks_some and not new.read_only else None
+        # It is harmless once a read-only replica fetches the transactions again, but no reason to start that.
+        is_unstarted = any(channel.never_started for channel in new.channels)
+        return setback if lacks_some and (is_unstarted or not new.read_only) else None
     is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     # A power cut can restore the channel of a primary, which then writes and replicates at once.
     may_have_written = primary and (not new.read_only or (old.setback is not None and not old.read_only))

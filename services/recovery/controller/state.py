@@ -15,6 +15,7 @@ from typing import Final, Generic, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
+from services.recovery.controller.healthy_time import shows_problem
 from services.recovery.core.cluster.attempts import EVERY, RecoveryFilter
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.model.errors import RecoveryUnknown
@@ -61,6 +62,7 @@ class NodeState:
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
+        problem_times: Until when these conditions last showed a problem, or were not known.
         staleness: The age of analysis' newest reading at its last message; None: not known.
         synced: Names of the parts that were received at least once.
     """
@@ -71,6 +73,7 @@ class NodeState:
     primaries: dict[str, ClusterRecord] = field(default_factory=dict)
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
+    problem_times: dict[str, datetime] = field(default_factory=dict)
     staleness: timedelta | None = None
     publications: int = 0
     judgements: int = 0
@@ -161,10 +164,16 @@ class NodeState:
         """Apply new conditions, those of all clusters if `first`."""
         if first:
             self.conditions.clear()
+            self.problem_times.clear()
         for cluster in clusters:
-            self.conditions.pop(cluster.cluster_id, None)
-            if cluster.conditions:
-                self.conditions[cluster.cluster_id] = tuple(cluster.conditions)
+            cluster_id = cluster.cluster_id
+            before = self.conditions.pop(cluster_id, None)
+            if not cluster.conditions:
+                self.problem_times.pop(cluster_id, None)
+                continue
+            self.conditions[cluster_id] = tuple(cluster.conditions)
+            if before is None or shows_problem(self.primaries.get(cluster_id), before):
+                self.problem_times[cluster_id] = utc_now()
 
     def replace_topology(self, snapshot: TopologySnapshot) -> None:
         self._topology.replace(snapshot)

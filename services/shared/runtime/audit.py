@@ -1,4 +1,4 @@
-"""Records who changes what: each call that needs the role operator or admin, even if it was refused.
+"""Records who changes what: each call but a probe that needs the role operator or admin, even if it was refused.
 
 Requests are recorded as short JSON texts. Callers can send anything, so a text has a limit, whatever the size of the
 message, and contains no control character.
@@ -119,7 +119,11 @@ def _is_recorded(message: Message, field: Any) -> bool:
 
 log = logging.getLogger(__name__)
 
-RECORDED: Final = frozenset(method for method, role in REQUIRED.items() if role in (Role.OPERATOR, Role.ADMIN)) | {
+_PROBE: Final = "/primacy.discovery.v1.DiscoveryService/Refresh"
+"""It changes nothing, and a gateway without a leader calls it continually."""
+RECORDED: Final = frozenset(method for method, role in REQUIRED.items() if role in (Role.OPERATOR, Role.ADMIN)) - {
+    _PROBE
+} | {
     "/primacy.consensus.v1.StateService/CreateJoinToken",
     "/primacy.consensus.v1.StateService/RedeemJoinToken",
 }

@@ -240,6 +240,7 @@ class NodeKeys:
 
 
 _NODE: Final = Grant(Role.NODE)
+ROUTER: Final = Grant(Role.ROUTER)
 AGENT: Final = Grant(Role.AGENT)
 _LONGEST_NAME: Final = 64
 """Of a common name, by RFC 5280."""

@@ -17,8 +17,6 @@ PATH: Final = "/join"
 """GET returns the certificates of the authority as PEM, POST redeems a token."""
 KEY_REFUSED: Final = 409
 """Status of the response if the client has to repeat its request with a new key; the token is not used up."""
-ROUTER: Final = "router"
-"""The role in the invitation of a router. Its certificate is that of a viewer, but lasts longer."""
 
 _SECRET_BYTES: Final = 16
 _TOKEN: Final = re.compile(r"primacy_(join|login|agent|router)_([\w-]{64})", re.ASCII)

@@ -25,6 +25,8 @@ REFUSALS: Final = frozenset(
 class Role(enum.IntEnum):
     """A role; from `VIEWER` on, each one includes the permissions of the one before it."""
 
+    ROUTER = -2
+    """Only in the certificate of a router. Its caller is a viewer, whatever roles its name has."""
     AGENT = -1
     """The agent of a database host. It reports on the servers at the names in its certificate, and reads nothing."""
     REFUSED = 0
@@ -174,9 +176,9 @@ class Grant:
 
     @classmethod
     def of_person(cls, text: str) -> Self:
-        """Return a grant like `parse`, but none of a node or an agent: only their certificates have those."""
+        """Return a grant like `parse`, but none of a node, an agent or a router: only their certificates have those."""
         grant = cls.parse(text)
-        if grant.role in (Role.NODE, Role.AGENT):
+        if grant.role in (Role.NODE, Role.AGENT, Role.ROUTER):
             raise ValueError(f"{text!r} is not a role of a person or a program: use viewer, operator or admin")
         return grant
 

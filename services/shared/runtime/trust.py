@@ -115,8 +115,11 @@ class Trust:
             name, grants = f"token:{token.holder}", (*grants, *_grants((token.role,)))
         if own:
             return Caller(name, credentials.address, Role.NODE)
-        if Grant(Role.AGENT) in grants:  # It has the names of its host, which may have roles for other programs.
+        # An agent and a router have the names of their hosts, which may have roles for other programs.
+        if Grant(Role.AGENT) in grants:
             return Caller(name, credentials.address, Role.AGENT)
+        if Grant(Role.ROUTER) in grants:
+            return Caller(name, credentials.address, Role.VIEWER)
         role = max((grant.role for grant in grants if not grant.clusters), default=Role.VIEWER)
         return Caller(name, credentials.address, role, tuple(grant.clusters for grant in grants if grant.clusters))
 

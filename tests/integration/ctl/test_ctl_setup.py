@@ -210,7 +210,7 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
 
     enrollment = await redeem(host, await host.invite("--router", "app1", "--role", "admin"), new_key())
     certificate = x509.load_pem_x509_certificate(enrollment.certificate)
-    assert (enrollment.files, names_in(certificate)) == ({}, ("app1", "primacy:role:viewer"))
+    assert (enrollment.files, names_in(certificate)) == ({}, ("app1", "primacy:role:router"))
     assert certificate.not_valid_after_utc > utc_now() + timedelta(days=3600)
 
     assert "name of a node" in await refusal(host, "access", "invite", "--user", "db-a")

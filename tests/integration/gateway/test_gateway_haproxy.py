@@ -22,6 +22,8 @@ from lab.haproxy import OLDEST, SOURCE, Crowd, HaProxy
 from lab.nodes.scripted_routes import CLUSTER, HOST, RoutingNode
 from lab.packages import PackageSource
 from lab.ports import ports_in_a_row
+from services.ctl.commands.routing import relay_process, reload_haproxy
+from services.ctl.failure import CtlError
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from tests.support.http import fetch
 
@@ -316,3 +318,15 @@ async def test_token_is_read_from_its_file_without_root_and_a_refused_router_is_
         assert (router["name"].partition("@")[2], router["state"]) == (HOST, "STATE_REFUSED")
         process = psutil.Process(proxy.process.pid)
         assert 0 not in (*process.uids(), *process.gids())
+
+
+@pytest.mark.parametrize("source", [OLDEST, SOURCE], ids=["2.6", "3"])
+async def test_reload_counts_only_if_a_new_process_serves(source: PackageSource) -> None:
+    port = ports_in_a_row(4)
+    gateways = Gateways((f"{HOST}:{port + 3}",), port + 2)
+    text = configuration(gateways, [RoutedCluster(CLUSTER, ())], f"{HOST}:{port}", "10s", Path("routes"))
+    async with HaProxy(text, Path(tempfile.gettempdir()), source) as proxy:
+        await eventually(lambda: relay_process(gateways.relay_port), within=15)
+        with pytest.raises(CtlError, match="has not started"):
+            await reload_haproxy(lambda: None, gateways.relay_port, within_s=0)
+        await reload_haproxy(proxy.reload, gateways.relay_port, within_s=15)

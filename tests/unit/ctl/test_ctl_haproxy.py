@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import pytest
 
 from lab.nodes.command_line import primacy
 from services.ctl.__main__ import run
+from services.ctl.commands.routing import restored_on_failure
+from services.ctl.failure import CtlError, Exit
 from services.ctl.views.haproxy import STATE_FILE, USER, Gateways, RoutedCluster, configuration
+from services.shared.runtime.private_files import replace_file
 
 EXAMPLE = Path(__file__).parents[3] / "examples/haproxy/haproxy.cfg"
 GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)
@@ -58,3 +62,13 @@ def test_join_replaces_no_configuration_that_serves_something_else(
     assert run(["router", "join", "db-a", "shop", "--directory", str(tmp_path)]) != 0
     assert problem in capsys.readouterr().err
     assert [file.read_text() for file in tmp_path.iterdir()] == [present]
+
+
+def test_files_are_restored_after_a_failure(tmp_path: Path) -> None:
+    present, new = tmp_path / "haproxy.cfg", tmp_path / "primacy.lua"
+    replace_file(present, b"former", 0o640)
+    with contextlib.suppress(CtlError), restored_on_failure(present, new):
+        for file in (present, new):
+            replace_file(file, b"rejected")
+        raise CtlError("the reload has failed", Exit.UNAVAILABLE)
+    assert [(file.read_bytes(), file.stat().st_mode & 0o777) for file in tmp_path.iterdir()] == [(b"former", 0o640)]

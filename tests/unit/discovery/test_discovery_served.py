@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -24,7 +24,8 @@ from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.assemble import filters
-from services.discovery.core.model import Remembered
+from services.discovery.core.classification import Classifiers, label_queries
+from services.discovery.core.model import Answers, Remembered
 from services.discovery.inspection import Inspector
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
@@ -40,9 +41,10 @@ from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import ReportedReplica
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap
 from tests.unit.discovery.fleets import REFUSED, instance, key
-from tests.unit.discovery.watched_fleet import ScriptedProber, ScriptedRunner, settings_for
+from tests.unit.discovery.watched_fleet import NoStore, ScriptedProber, ScriptedRunner, settings_for
 
 NO_TIME = timestamp_pb2.Timestamp(seconds=-(10**14))
 P, R1, R2 = instance("p"), instance("r1", "p"), replace(instance("r2", "p"), version="8.0.36", read_only=False)
@@ -344,3 +346,21 @@ async def test_stream_of_one_cluster_has_its_changes_only(served: Served) -> Non
         removed = [key_from_proto(one).host for one in message.delta.removed_instances]
     assert removed == ["r1"]
     stream.cancel()
+
+
+async def test_discovered_server_has_its_labels() -> None:
+    class SlowRunner(ScriptedRunner):
+        async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+            await asyncio.sleep(0.05)  # The duration of the query.
+            return Answers({name: [{"data_center": "dc2"}] for name in queries})
+
+    clock, prober = SteadyClock(), ScriptedProber(P)
+    prober.clock = clock
+    app = DiscoveryApp(settings_for(), clock, NoStore(), Remembered(), Classifiers(label_queries("SELECT site")))
+    running = asyncio.create_task(app.run(prober, SlowRunner()))
+    try:
+        server, _ = await app.discover(P.key)
+    finally:
+        running.cancel()
+        await asyncio.wait((running,))
+    assert server.data_center == "dc2"

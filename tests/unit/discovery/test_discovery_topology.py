@@ -12,7 +12,7 @@ from primacy.consensus.v1 import registry_pb2
 from services.discovery.core.clusters import primary_of
 from services.discovery.core.membership import new_cluster_id
 from services.discovery.core.model import Delta, DirectoryEntry, Limits, ProbeDepth, ProbeFailure, Remembered
-from services.discovery.core.setbacks import gtids_at_start
+from services.discovery.core.setbacks import gtids_at_start, setback_of
 from services.discovery.core.topology import Topology
 from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -528,6 +528,14 @@ def test_setback_without_gtids_shows_as_a_shorter_file() -> None:
     end = BinlogPosition("binlog.000002", 7)
     topology.apply(result(replace(running(P, 60, 5, 3, 12), executed_gtid_set="", truncated_log_end=end), at_s=60))
     assert topology.instances[P.key].setback is not None
+
+
+@pytest.mark.parametrize("never_started", [True, False])
+def test_setback_of_a_read_only_replica_lasts_until_its_replication_is_started(never_started: bool) -> None:
+    before = replace(running(R1, 0, 100, 2, 10), role=Role.REPLICA, read_only=True)
+    channels = tuple(replace(channel, never_started=never_started) for channel in R1.channels)
+    restored = replace(running(before, 60, 5, 1, 7, at_start=7), channels=channels)
+    assert (setback_of(before, restored, (), at(60), primary=False) is not None) is never_started
 
 
 def test_lone_server_that_gets_a_copy_was_not_set_back() -> None:

@@ -14,8 +14,15 @@ from services.recovery.core.cluster import decide
 from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.decision import Decision, Row
 from services.recovery.core.cluster.declarations import resumption
-from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
-from services.recovery.core.cluster.record import Closure, ClusterRecord, MemberRecord, Pause, ReplacedPrimary
+from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, as_primary, unread_identity, with_back_off
+from services.recovery.core.cluster.record import (
+    Closure,
+    ClusterRecord,
+    MemberRecord,
+    Pause,
+    ReplacedPrimary,
+    StopCause,
+)
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
@@ -161,11 +168,11 @@ PROCEDURES = {
     ),
     "replica was read after the primary": ((replace(UP, **RESTARTED), replica("a", 101, **ON)), Role.REPLICA, None),
     "primary restarts read-only": (
-        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, (Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, "p"),
+        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"),
     ),
     "its replica still follows a deposed server": (
         (replace(READ_ONLY, **RESTARTED), replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)),
-        Role.DEPOSED, (Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, "p"),
+        Role.DEPOSED, (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"),
     ),
     "primary is made read-only": ((READ_ONLY, A), Role.REPLICA, None),
     "left behind": ((UP, DETACHED), Role.LEFT, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
@@ -631,6 +638,20 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "marked, and has reconnected without what the primary has lost": (
         (SPARING, A), {"record": recorded(Role.DIVERGED, a=SUSPECTED)}, Row.FORK_REFUTED, {"a": Role.FENCED},
     ),
+    "the same, but an operator has stopped it": (
+        (SPARING, replica("a", io_state=ThreadState.OFF, sql_state=ThreadState.OFF)),
+        {"record": recorded(Role.DIVERGED, a={**SUSPECTED, "stop_cause": StopCause.LASTING})},
+        Row.FORK_REFUTED, {"a": Role.REPLICA},
+    ),
+    "primary has lost what a silent replica that has skipped a write may have": (
+        (replace(READ_ONLY, **RESTARTED), replace(A, reading=UNREADABLE)),
+        {"record": recorded(Role.DIVERGED, p={"position": gtids(101)}, a={"skipped": "0-1-32"})},
+        Row.SILENT_REPLICA, {},
+    ),
+    "primary has skipped a write": (
+        (UP, A), {"record": recorded(p={"skipped": "0-1-32"}), **COPIES},
+        Row.SKIP_COMPARED, {"p": Role.PRIMARY, "a": Role.DIVERGED},
+    ),
     "has skipped a write of the primary, and replicates": (
         (UP, A), {"record": recorded(a={"skipped": "0-1-32"})}, Row.SKIPPED, {"a": Role.DIVERGED},
     ),
@@ -653,6 +674,23 @@ def test_stopped_replica_waits_for_its_source_the_policy_and_the_end_of_a_pause(
     assert not decided(UP, TIMED_OUT, start_stopped_replication=False).procedure
     assert not decided(DEAD, TIMED_OUT).procedure
     assert not decided(UP, replace(TIMED_OUT, errant_gtid_set=f"{A.server_uuid}:1")).procedure
+    assert not decided(UP, replace(TIMED_OUT, errant_gtid_unknown_reason="never read")).procedure
+
+
+@pytest.mark.parametrize(
+    ("skipped", "expected"),
+    [
+        ("0-1-32", (Role.FENCED, False, "")),
+        ("0-1-32,0-2-40", (Role.DIVERGED, False, "0-2-40")),
+        ("0-2-40", (Role.DIVERGED, True, "0-2-40")),
+    ],
+)
+def test_members_are_compared_with_a_primary_that_has_skipped_a_write(skipped: str, expected: object) -> None:
+    record = recorded(Role.DIVERGED, p={"skipped": "0-1-32"}, a={"skipped": skipped})
+    assert as_primary(record, A).skipped == skipped
+    decision = decided(UP, A, record=record, rebuild_automatically=True)
+    marks = {note.endpoint.host: (note.role, note.forked, note.skipped) for note in decision.notes}
+    assert (marks, decision.procedure) == ({"p": (Role.PRIMARY, False, ""), "a": expected}, None)
 
 
 def test_every_row_is_matched_by_a_case() -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
-from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
-from services.recovery.controller.healing import healthy_since
+from services.recovery.controller.healthy_time import healthy_since
+from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
 from services.recovery.core.cluster.healing import healed_promotions
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
@@ -17,6 +18,7 @@ from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -178,7 +180,34 @@ def test_only_the_absence_of_a_member_with_an_unacknowledged_surplus_is_excused(
     errant = ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1")
     cluster = replace(record(), members=(MemberRecord(A.server_uuid, A.key, Role.COPYING, errant=errant),))
     problem = Condition(type=kind, status=Condition.STATUS_FALSE, instance=str(server.key))
-    assert (healthy_since(cluster, [problem]) is not None) is is_healthy
+    assert (healthy_since(cluster, [problem], NOW) is not None) is is_healthy
+
+
+def test_healthy_minute_begins_again_after_a_problem_beside_an_awaited_member() -> None:
+    errant = ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1")
+    cluster = replace(record(), members=(MemberRecord(A.server_uuid, A.key, Role.COPYING, errant=errant),))
+    state = NodeState(primaries={CLUSTER: cluster})
+
+    def report(*broken: Instance) -> datetime | None:
+        first, *further = (
+            Condition(type=Condition.TYPE_REPLICATING, status=Condition.STATUS_FALSE, instance=str(server.key))
+            for server in broken
+        )
+        first.further_causes.extend(further)
+        state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=[first])], first=False)
+        return healthy_since(cluster, state.conditions[CLUSTER], state.problem_times[CLUSTER])
+
+    assert report(A) == report(A)
+    assert report(A, B) is None
+    end_time, since = utc_now(), report(A)
+    assert since is not None
+    assert since >= end_time
+
+
+def test_adoption_of_a_member_that_has_skipped_a_write_is_a_loss() -> None:
+    members = (replace(member, skipped="0-9-32") if member.endpoint == A.key else member for member in record().members)
+    declaration = adoption(replace(record(), members=tuple(members)), [READ_ONLY, PROMOTED, B], PROMOTED)
+    assert declaration.loss.state is LossState.UNKNOWN
 
 
 def test_former_primary_that_allows_anonymous_transactions_counts_as_not_compared() -> None:

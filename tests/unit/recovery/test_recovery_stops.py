@@ -9,8 +9,9 @@ import pytest
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.cluster.stops import stop_cause
 from services.shared.topology.channel import ApplierWorker, ChannelSettings, ThreadState
+from services.shared.topology.instance import Setback
 from services.shared.topology.role import Role
-from tests.support.recovery.topologies import PROCESS, replica
+from tests.support.recovery.topologies import NOW, PROCESS, gtids, replica
 
 RESTART, PASSING, LASTING = StopCause.RESTART, StopCause.PASSING_ERROR, StopCause.LASTING
 NO_RECEIVER: dict[str, Any] = {"io_state": ThreadState.OFF}
@@ -32,6 +33,12 @@ CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "connecting": ({}, LASTING, None),
     "stopped by hand": ({**NO_RECEIVER, **NO_APPLIER}, None, LASTING),
     "restart": (RESTARTED, None, RESTART),
+    "restart with file positions": ({**RESTARTED, "gtid_positioning": False}, None, LASTING),
+    "restart from a snapshot": (
+        {**RESTARTED, "setback": Setback(NOW, gtids(9), False, PROCESS + 60, True)},
+        None,
+        LASTING,
+    ),
     "restart, already confirmed": (UNSTARTED, RESTART, RESTART),
     "restart after a stop by hand": (RESTARTED, LASTING, LASTING),
     "restart, then a stop by hand": ({**RESTARTED, "never_started": False}, None, LASTING),

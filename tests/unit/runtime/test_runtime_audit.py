@@ -105,6 +105,10 @@ def test_all_recorded_methods_have_a_single_request() -> None:
         assert not found.client_streaming, method
 
 
+def test_probes_of_a_gateway_are_not_recorded() -> None:
+    assert "/primacy.discovery.v1.DiscoveryService/Refresh" not in RECORDED
+
+
 async def test_each_change_has_one_record_with_the_certified_identity(tmp_path: Path) -> None:
     off = registry.SetSettingRequest(name="recoveries", value="off", owner="bob", reason="network")
     async with serving(tmp_path) as world:

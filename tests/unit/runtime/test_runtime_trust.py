@@ -32,6 +32,7 @@ ADMIN = f"cert:{Grant(Role.ADMIN).uri}"
         pytest.param({"cert:db-a"}, Role.NODE, id="node-of-a-pki-without-roles"),
         pytest.param({"cert:db-a", "cert:primacy:role:viewer"}, Role.VIEWER, id="user-with-the-name-of-a-node"),
         pytest.param({"cert:ann", "cert:primacy:role:agent"}, Role.AGENT, id="agent-with-the-name-of-an-admin"),
+        pytest.param({"cert:a.ops.example", "cert:primacy:role:router"}, Role.VIEWER, id="router-that-a-pattern-names"),
         pytest.param({"cert:mallory"}, Role.VIEWER, id="node-only-by-certificate"),
         pytest.param({"cert:somebody"}, Role.VIEWER, id="without-a-role"),
         pytest.param({"unix:ann"}, Role.VIEWER, id="of-another-kind"),

@@ -48,6 +48,7 @@ class _Cost(NamedTuple):
     Attributes:
         is_partial: Its filters exclude changes that another replica has, so its GTIDs understate the loss.
         is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
+        has_skipped: It lacks a write that its position is past, and that no donor can give it.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
         is_skipped: It has a write of its own that others would skip, so they would need a rebuild.
     """
@@ -55,6 +56,7 @@ class _Cost(NamedTuple):
     is_partial: bool
     is_delayed: bool
     behind: int
+    has_skipped: bool
     commits_wait: bool
     is_alone: bool
     rule: tuple[int, bool]
@@ -179,6 +181,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         is_partial=bool(has_filters(replica)) and replica_set.has_unfiltered,
         is_delayed=is_delayed and not replica_set.is_worth_waiting_for(replica),
         behind=0,
+        has_skipped=bool(replica_set.cluster.skipped_by(replica)),
         commits_wait=False,
         is_alone=False,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
@@ -287,6 +290,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(f"has errant transactions that {replica_set.failed.key} never had: {holding.errant}")
     if skipped := replica_set.skipped_of(replica):
         facts.append(f"has written {skipped}, which other servers would skip")
+    if skipped := replica_set.cluster.skipped_by(replica):
+        facts.append(f"has skipped {skipped}")
     if has_filters(replica) and replica_set.has_unfiltered:
         facts.append("its replication filters exclude some changes")
     if no_source := why_no_source(replica):

@@ -166,6 +166,11 @@ class Cluster:
         """Return whether the GTIDs of a server may name other rows than elsewhere. It is no donor and no candidate."""
         return is_forked(None if self.record is None else self.record.member(server.server_uuid), server)
 
+    def skipped_by(self, server: Instance) -> str:
+        """Return the writes that a MariaDB member lacks, although its position is past them; empty = none."""
+        member = None if self.record is None else self.record.member(server.server_uuid)
+        return "" if member is None else member.skipped
+
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""
         return self._primary_positions.get(key, "")

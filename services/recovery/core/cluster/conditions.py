@@ -10,7 +10,7 @@ from services.recovery.core.cluster.classify import State, lost_of_record, needs
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
-from services.recovery.core.cluster.record import StopCause
+from services.recovery.core.cluster.record import PASSING_CAUSES
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
@@ -109,6 +109,11 @@ def may_have_cut_rows(member: Member, _: DecisionInput) -> bool:
     return member.instance is not None and needs_row_check(member.record, member.instance)
 
 
+def primary_has_skipped(_: Member, known: DecisionInput) -> bool:
+    """A member that has skipped a write has become the primary."""
+    return has_skipped(known.primary, known)
+
+
 def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
     """The primary has lost transactions in its restart, and no rival, replica or policy stops its reopening."""
     primary = known.primary
@@ -125,15 +130,13 @@ def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
 
 
 def is_promoted(member: Member, known: DecisionInput) -> bool:
-    """It is writable, and has no channel, or was read-only in this process and is no longer fed by a source.
-
-    A promotion removes the channel last. Until then it is connected, but to a primary whose writes are blocked.
-    """
+    """It is writable, and has no channel, or was read-only in this process and is no longer fed by a source."""
     reading = member.reading
     if reading is None or not reading.writable:
         return False
     if member.state is not State.SAME_PROCESS:
         return not (is_receiving(reading) or reading.channels_in_use)
+    # A promotion removes the channel last. Until then it is connected, but to a primary whose writes are blocked.
     is_unfinished = member.role is Role.CLAIMED and known.primary.record.owes_writes
     return is_unfinished or not is_receiving(reading)
 
@@ -315,7 +318,7 @@ def may_discard_those(member: Member, known: DecisionInput) -> bool:
 
 def has_passing_stop(member: Member, _: DecisionInput) -> bool:
     """A restart, a lock or the last connection attempt has stopped its replication, and no operator has."""
-    return member.record.stop_cause in (StopCause.RESTART, StopCause.PASSING_ERROR)
+    return member.record.stop_cause in PASSING_CAUSES
 
 
 def may_be_started(member: Member, known: DecisionInput) -> bool:
@@ -324,12 +327,14 @@ def may_be_started(member: Member, known: DecisionInput) -> bool:
 
 
 def can_resume(member: Member, known: DecisionInput) -> bool:
-    """Its source responds, and is the primary or a `replica`; neither has errant transactions, or was set back."""
+    """Its source responds, and is the primary or a `replica`; neither may have errant transactions, or was set back."""
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.role not in (Role.PRIMARY, Role.REPLICA) or known.primary.has_restarted:
         return False
-    readings = member.reading, source.reading
-    return all(reading is not None and not (reading.errant_gtid_set or reading.setback) for reading in readings)
+    return all(
+        reading is not None and not (reading.errant_gtid_set or reading.errant_gtid_unknown_reason or reading.setback)
+        for reading in (member.reading, source.reading)
+    )
 
 
 # The primary.

@@ -61,9 +61,9 @@ UNUSABLE = (Role.DIVERGED, Role.COPYING)
 REPLICAS, CONTENDERS = REPLICA + LEFT, CLAIMED + RIVAL
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
-SAME, UNCONFIRMED, RESTARTED = (State.SAME_PROCESS,), (State.UNCONFIRMED,), NEW_PROCESS
+SAME, UNCONFIRMED = (State.SAME_PROCESS,), (State.UNCONFIRMED,)
 LOST_DATA, OTHER_SERVER, SILENT = (State.LOST_DATA,), (State.OTHER_SERVER,), (State.SILENT,)
-RESPONDS, ANY = SAME + UNCONFIRMED + RESTARTED, tuple(State)
+RESPONDS, ANY = SAME + UNCONFIRMED + NEW_PROCESS, tuple(State)
 
 PUBLICATIONS: Final[Sequence[Rule[None]]] = (
     Rule(Row.WATCHED, REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.primary_is_abandoned], None),
@@ -74,12 +74,14 @@ PUBLICATIONS: Final[Sequence[Rule[None]]] = (
 """The only writer is published without a procedure where others have done all that a procedure would do."""
 
 NOTES: Final[Sequence[Rule[Note]]] = (
+    Rule(Row.SKIP_COMPARED, OTHERS, ANY, [it.primary_has_skipped], do.compare_skipped),
+    Rule(Row.SKIP_ACCEPTED, PRIMARY, ANY, [it.has_skipped], do.accept_skipped),
     Rule(Row.FORK_REFUTED, DEPOSED + DIVERGED, RESPONDS, [it.is_forked_by_primary, it.shares_history], do.clear_fork),
     Rule(Row.FORKED, OTHERS, ANY, [it.is_forked], do.mark_forked),
     Rule(Row.FORK_RECEIVED, OTHERS, RESPONDS, [it.has_forked_source], do.suspect_fork),
     Rule(Row.FORK_STAYS, OTHERS, ANY, [it.primary_stays_forked, it.may_have_lost_ones], do.suspect_fork),
     Rule(Row.SILENT_AT_SETBACK, OTHERS, SILENT, [it.primary_stays_set_back, it.may_have_lost_ones], do.suspect_fork),
-    Rule(Row.PRIMARY_FORKED, PRIMARY, RESTARTED, [it.is_newly_forked], do.mark_forked),
+    Rule(Row.PRIMARY_FORKED, PRIMARY, NEW_PROCESS, [it.is_newly_forked], do.mark_forked),
     Rule(Row.FORK_ACCEPTED, PRIMARY, SAME, [it.primary_stays_forked], do.accept_fork),
     Rule(Row.WRITER_BY_DESIGN, OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
     Rule(Row.SKIPPED, REPLICAS + FENCED + DIVERGED, ANY, [it.has_skipped], Role.DIVERGED),
@@ -87,10 +89,10 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.CLAIM_OUTLASTED, CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
     Rule(Row.BRANCH, CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
     Rule(Row.PROMOTED_BY_HAND, REPLICAS + CLAIMED, SAME, [it.is_promoted], Role.CLAIMED),
-    Rule(Row.NOT_CONFIRMED, REPLICAS, RESTARTED, [it.is_writable], do.keep),
+    Rule(Row.NOT_CONFIRMED, REPLICAS, NEW_PROCESS, [it.is_writable], do.keep),
     Rule(Row.WRITABLE_RIVAL, REPLICAS + CONTENDERS, RESPONDS, [it.is_promoted], Role.RIVAL),
     Rule(Row.DETACHED_RIVAL, REPLICA + CONTENDERS, RESPONDS, [it.may_have_branched], Role.RIVAL),
-    Rule(Row.RESTARTED_RIVAL, LEFT, RESTARTED, [it.may_have_branched], Role.RIVAL),
+    Rule(Row.RESTARTED_RIVAL, LEFT, NEW_PROCESS, [it.may_have_branched], Role.RIVAL),
     Rule(Row.CLAIM_ENDED, CONTENDERS, RESPONDS, [], Role.LEFT),
     Rule(Row.ATTACHED_BY_HAND, FENCED + UNUSABLE, RESPONDS, [it.is_attached], do.confirm_as_replica),
     Rule(Row.ATTACHED_BY_OTHERS, DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),
@@ -101,7 +103,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),
     Rule(Row.REPLICA_CONFIRMED, REPLICAS, RESPONDS, [], do.confirm),
     Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
-    Rule(Row.RESTART_CONFIRMED, PRIMARY, RESTARTED, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
+    Rule(Row.RESTART_CONFIRMED, PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
     Rule(Row.RECORD_OUTDATED, PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
     Rule(Row.DEBT_CANCELLED, PRIMARY, SAME, [it.is_owed_writes, it.is_ready, it.cannot_be_reopened], do.confirm),
 )
@@ -110,7 +112,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
 WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.DEPOSED, DEPOSED, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_LIFTED, FENCED + UNUSABLE, RESPONDS, [it.takes_writes], do.fence),
-    Rule(Row.STARTED_WRITABLE, REPLICAS, RESTARTED, [it.takes_writes], do.fence),
+    Rule(Row.STARTED_WRITABLE, REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
     Rule(Row.RIVAL, CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice),
 )
@@ -118,17 +120,17 @@ WRITERS: Final[Sequence[Rule[Call]]] = (
 
 OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.OTHER_WRITER, PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence),
-    Rule(Row.BESIDE_RIVAL, PRIMARY, RESTARTED, [it.is_contested, it.takes_writes], do.fence),
+    Rule(Row.BESIDE_RIVAL, PRIMARY, NEW_PROCESS, [it.is_contested, it.takes_writes], do.fence),
     Rule(Row.ADOPT, PRIMARY, ANY, [it.has_certain_successor, it.is_out], do.adopt),
     Rule(Row.CONTESTED, PRIMARY, ANY, [it.is_contested, it.is_out], do.advise_choice),
-    Rule(Row.WRITES_WITHOUT_DATA, PRIMARY, RESTARTED, [it.takes_writes, it.is_behind], do.fence),
+    Rule(Row.WRITES_WITHOUT_DATA, PRIMARY, NEW_PROCESS, [it.takes_writes, it.is_behind], do.fence),
     Rule(Row.NO_REPLICA, PRIMARY, ANY, [it.needs_manual_promotion], do.advise_adoption),
     Rule(Row.OTHER_SERVER, PRIMARY, OTHER_SERVER, [], do.fail_over),
-    Rule(Row.LOST_DATA, PRIMARY, RESTARTED, [it.is_behind_member], do.fail_over),
+    Rule(Row.LOST_DATA, PRIMARY, NEW_PROCESS, [it.is_behind_member], do.fail_over),
     Rule(Row.SILENT_REPLICA, PRIMARY, LOST_DATA, [it.may_be_behind_silent_replica], do.advise_start),
     Rule(Row.FAILED, PRIMARY, ANY, [it.has_failed], do.follow_findings),
     Rule(Row.WRITES_CLOSED, PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
-    Rule(Row.RESTARTED, PRIMARY, RESTARTED, [it.needs_reopening], do.reopen),
+    Rule(Row.REOPEN, PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen),
     Rule(Row.WRITES_OWED, PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
     Rule(Row.FENCE_IN_FLIGHT, PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),
     Rule(Row.REPORTED, PRIMARY, ANY, [it.has_findings], do.follow_findings),
@@ -165,8 +167,8 @@ def decide(stored: DecisionInput) -> Decision:
     known = _with_notes(known, known.cluster.others, decision.rows)
     known = _with_notes(known, [known.primary], decision.rows)
     calls = list(_calls(known))
-    # Plans and guards read the stored record, so only a fence starts before a new fork is stored.
-    is_stored = known.open is not None or _forks(known.cluster) == _forks(stored.cluster)
+    # Plans and guards read the stored record, so only a fence starts before a change of marks is stored.
+    is_stored = known.open is not None or _marks(known.cluster) == _marks(stored.cluster)
     choose((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), known, decision)
 
     if known.open is None:  # An open procedure alone changes the record.
@@ -180,8 +182,12 @@ def decide(stored: DecisionInput) -> Decision:
     return decision
 
 
-def _forks(cluster: Cluster) -> set[str]:
-    return {member.record.server_uuid for member in cluster.members if member.record.forked}
+def _marks(cluster: Cluster) -> dict[str, tuple[bool, str]]:
+    """Return what the record says about rows that differ, and that no GTID shows."""
+    records = (member.record for member in cluster.members)
+    return {
+        record.server_uuid: (record.forked, record.skipped) for record in records if record.forked or record.skipped
+    }
 
 
 def _first_match(table: Sequence[Rule[Effect]], member: Member, known: DecisionInput) -> Rule[Effect] | None:

@@ -32,6 +32,8 @@ class Row(enum.Enum):
     SWITCHED_BY_HAND = enum.auto()
     CONTEST_ENDED = enum.auto()
 
+    SKIP_COMPARED = enum.auto()
+    SKIP_ACCEPTED = enum.auto()
     FORK_REFUTED = enum.auto()
     FORKED = enum.auto()
     FORK_RECEIVED = enum.auto()
@@ -80,7 +82,7 @@ class Row(enum.Enum):
     SILENT_REPLICA = enum.auto()
     FAILED = enum.auto()
     WRITES_CLOSED = enum.auto()
-    RESTARTED = enum.auto()
+    REOPEN = enum.auto()
     WRITES_OWED = enum.auto()
     FENCE_IN_FLIGHT = enum.auto()
     REPORTED = enum.auto()

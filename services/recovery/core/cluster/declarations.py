@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from services.recovery.core.cluster.classify import is_forked
-from services.recovery.core.cluster.notes import as_primary
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
+from services.recovery.core.cluster.notes import as_primary, with_marks_only
+from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind
@@ -104,10 +104,7 @@ def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instanc
         return _confirmation(record, servers, server)
     declaration = _succession(record, servers, server)
     rivals = [other for other in servers if other.leads and other.server_uuid != server.server_uuid]
-    notes = [as_primary(record, server)]
-    for rival in rivals:
-        forked = is_forked(record.member(rival.server_uuid), rival)
-        notes.append(MemberRecord(rival.server_uuid, rival.key, Role.DEPOSED, forked=forked))
+    notes = [as_primary(record, server), *(with_marks_only(record, rival, Role.DEPOSED) for rival in rivals)]
     fences = (f"{rival.key} is made read-only" for rival in rivals)
     return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))
 
@@ -162,6 +159,9 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
             case Unknown() if member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL):  # Clients wrote to no others.
                 abandoned[member.endpoint] = ""
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
+    if (own := record.member(successor.server_uuid)) is not None and own.skipped:
+        abandoned.setdefault(record.endpoint, "")
+        effects.append(f"it has skipped {own.skipped}, so the members that have that write need a rebuild")
     if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
     return Declaration((*effects, *_closure_effects(record, successor.key)), primary=successor, abandoned=abandoned)
@@ -192,7 +192,7 @@ def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, 
     for replica in branch[1:]:
         known = record.member(replica.server_uuid)
         role = Role.COPYING if known is not None and known.role is Role.COPYING else Role.REPLICA
-        notes.append(MemberRecord(replica.server_uuid, replica.key, role, forked=is_forked(known, replica)))
+        notes.append(with_marks_only(record, replica, role))
     effects = [f"{server.key} is the primary of the new cluster {alias}" + ("" if server.writable else ", read-only")]
     effects += [f"{replica.key} is its replica" for replica in branch[1:]]
     effects.append(f"{alias} has the policy of the fleet")

@@ -14,7 +14,7 @@ from services.recovery.core.cluster.classify import State, is_forked
 from services.recovery.core.cluster.conditions import rejoin_of
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.cluster.stops import stop_cause
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.role import Role
@@ -75,9 +75,30 @@ def suspect_fork(member: Member, known: DecisionInput) -> MemberRecord:
 
 
 def clear_fork(member: Member, _: DecisionInput) -> MemberRecord:
-    """It is no longer forked. If it was `diverged`, it is `fenced` until it follows the primary."""
-    role = Role.FENCED if member.role is Role.DIVERGED else member.role
-    return replace(member.record, role=role, forked=False, forked_by=0)
+    """It is no longer forked. If it was `diverged`, it is `fenced`, or a `replica` if its stop is lasting."""
+    return replace(member.record, role=_role_without_mark(member), forked=False, forked_by=0)
+
+
+def _role_without_mark(member: Member) -> Role:
+    """A `fenced` member is compared and attached, which would start replication that an operator has stopped."""
+    if member.role is not Role.DIVERGED:
+        return member.role
+    is_stopped = member.record.stop_cause is StopCause.LASTING
+    return Role.REPLICA if is_stopped and member.instance is not None and member.instance.sources else Role.FENCED
+
+
+def compare_skipped(member: Member, known: DecisionInput) -> MemberRecord:
+    """It is forked if it may have a write that the primary has skipped. What both have skipped no longer counts."""
+    own, of_primary = member.record.skipped_gtids, known.primary.record.skipped_gtids
+    if of_primary <= own:
+        role = member.role if own - of_primary or member.is_forked else _role_without_mark(member)
+        return replace(member.record.with_skipped(own - of_primary), role=role)
+    return replace(mark_forked(member, known).with_skipped(own - of_primary), forked_by=0)
+
+
+def accept_skipped(member: Member, _: DecisionInput) -> MemberRecord:
+    """Its data is now that of the cluster, so it lacks nothing; the members that differ are marked."""
+    return replace(member.record, skipped="")
 
 
 def accept_fork(member: Member, _: DecisionInput) -> MemberRecord:

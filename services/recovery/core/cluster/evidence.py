@@ -154,7 +154,10 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
     primary = known.primary
     if primary.reading is None or primary.state is not State.LOST_DATA:
         return []
-    replicas = known.cluster.with_role(Role.REPLICA, Role.LEFT)
+    # A member that has skipped a write is `diverged`, but has received everything else.
+    replicas = [
+        other for other in known.cluster.others if other.role in (Role.REPLICA, Role.LEFT) or other.record.skipped
+    ]
     silent = [replica for replica in replicas if replica.is_absent]
     return silent if len(silent) == len(replicas) or lost_of_record(primary.record, primary.reading) else []
 

@@ -56,10 +56,15 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
-    """Return the record of a new primary. If it is forked, `decide` then marks the other members instead."""
+    """Return the record of a new primary. If it has a mark, `decide` then marks the other members instead."""
+    primary = with_marks_only(record, server, Role.PRIMARY)
+    return replace(primary, process=server.process, position=server.executed_gtid_set)
+
+
+def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
+    """Return a new record of a server, which keeps only whether it is forked and what it has skipped."""
     forked = record is not None and is_forked(record.member(server.server_uuid), server)
-    position = server.executed_gtid_set
-    return MemberRecord(server.server_uuid, server.key, Role.PRIMARY, server.process, position=position, forked=forked)
+    return MemberRecord(server.server_uuid, server.key, role, forked=forked, skipped=_member(record, server).skipped)
 
 
 def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
@@ -126,7 +131,9 @@ def _with_skipped(
             continue
         if skipped := skipped_writes(server, successor, former):
             role = Role.DEPOSED if member.role in (Role.CLAIMED, Role.RIVAL) else member.role  # As consensus does.
-            by_uuid[member.server_uuid] = replace(member, role=role, skipped=skipped)
+            by_uuid[member.server_uuid] = replace(
+                member.with_skipped({*member.skipped_gtids, *skipped.split(",")}), role=role
+            )
     return list(by_uuid.values())
 
 

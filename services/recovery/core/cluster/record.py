@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from typing import Final
 
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.planned_work import PlannedWork
@@ -19,11 +21,14 @@ class StopCause(enum.Enum):
     """Why the replication of a member has stopped. A restart erases the evidence, so the record keeps the cause."""
 
     RESTART = "restart"
-    """It was running until a restart, which has not started it."""
+    """It was running until a restart, which has not started it. The server has kept its data, and uses GTIDs."""
     PASSING_ERROR = "passing_error"
     """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
     LASTING = "lasting"
     """An operator has stopped it, it has another error, or the cause is not known."""
+
+
+PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +82,13 @@ class MemberRecord:
         """Whether it has diverged only by transactions that no client saw committed, as of its last fence."""
         is_proven = self.errant is not None and self.errant.harmless and bool(self.errant.never_acknowledged)
         return is_proven and self.role in (Role.DIVERGED, Role.COPYING) and not self.forked
+
+    @property
+    def skipped_gtids(self) -> frozenset[str]:
+        return frozenset(filter(None, self.skipped.split(",")))
+
+    def with_skipped(self, gtids: Iterable[str]) -> MemberRecord:
+        return replace(self, skipped=",".join(sorted(gtids)))
 
     def unconfirmed(self) -> MemberRecord:
         """Return it without a process, so that no restart is noticed."""

@@ -6,6 +6,7 @@ import re
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.shared.topology.channel import (
     NETWORK_ERRORS,
@@ -42,7 +43,10 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
         return StopCause.LASTING
     if channel.never_started:  # A change of its source looks the same.
         has_restarted = match_process(replica, record.process) is ProcessMatch.OTHER
-        return StopCause.RESTART if has_restarted or record.stop_cause is StopCause.RESTART else StopCause.LASTING
+        is_restart = has_restarted or record.stop_cause is StopCause.RESTART
+        # A file position can be older than the data after a crash, and an operator may be at work on a restored server.
+        is_intact = channel.gtid_positioning and new_setback(record, replica) is None
+        return StopCause.RESTART if is_restart and is_intact else StopCause.LASTING
     receiver_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
     applier_may_run = channel.sql_state is not ThreadState.OFF or _has_given_up_lock(channel)
     return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING

@@ -37,6 +37,7 @@ from services.recovery.core.procedures.refusals import Obstacle, refused, why_no
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
+from services.recovery.core.safety.single_writer import possible_writers
 from services.recovery.core.servers.agents import why_cannot_fetch
 from services.recovery.core.servers.positions import (
     Held,
@@ -114,8 +115,11 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         yield from _fence_and_freeze(run, failures)
 
         # 2. A replica that an operator has promoted is the only candidate. All other servers are read-only.
-        plan = plan_adoption(_situation(run, failures))
+        adoption = plan_adoption(_situation(run, failures))
+        plan = adoption if adoption is not None and adoption.successor is not None else None
         yield from stop_other_writers(run, besides=plan.successor if plan else None)
+        if adoption is not None and plan is None and _is_claim_writable(run):
+            raise Abort(adoption.refusal_reason, PlanRefusal.PRIMARY_NOT_UNIQUE)
         require_single_writer(run, plan.successor if plan else None)
 
         # 3. Fetch the last transactions from a primary that was fenced by SQL, or from the agent of an ended one.
@@ -132,6 +136,13 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         # 5. Let the candidate apply everything, and make it writable.
         promoted = yield from _promote(run, failures)
     return promoted
+
+
+def _is_claim_writable(run: Run) -> bool:
+    """Return whether the member that this failover was started to adopt stands in the way of every other candidate."""
+    situation = run.situation()
+    writers = possible_writers(situation, None)
+    return any(writer.instance == situation.claimed and writer.waiver is None for writer in writers)
 
 
 def _fence_and_freeze(run: Run, failures: Failures) -> Procedure[None]:
@@ -358,9 +369,9 @@ def choose_successor(situation: Situation) -> Choice:
 
 
 def plan_adoption(situation: Situation) -> Plan | None:
-    """Plan to keep a replica as the primary that an operator has promoted; None: there is none, or that is not safe.
+    """Plan to keep a replica as the primary that an operator has promoted; None: there is not exactly one.
 
-    It is safe if that server has every transaction of the reachable members, and they all can replicate from it.
+    It is refused unless that server has every transaction of the reachable members, and they all can replicate from it.
     """
     primary = situation.primary
     # A source of the primary is its co-primary, unless it is claimed: a switchover configures that channel in advance.
@@ -378,10 +389,8 @@ def plan_adoption(situation: Situation) -> Plan | None:
     if len(writers) != 1 or situation.target not in (None, writers[0].key):
         return None
     (writer,) = writers
-    if any(by_position(replica, primary.key) for replica in situation.direct_replicas):
-        return None  # The place in its binary log at which it was promoted is not known.
-    if abandoned(situation, writer) or not applied_all(writer, primary.key) or situation.cluster.banned(writer):
-        return None
+    if objection := _why_not_adopted(situation, writer):
+        return refused(situation, (), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, objection)
     # It is compared as the replica that it was. On MariaDB, its own writes would count as those of the primary.
     replicated = writer.mariadb_gtid_state.replica_position if writer.mariadb_gtid_state else ""
     channels = writer.channels_in_use or (ReplicationChannel(primary.key, gtid_positioning=True),)
@@ -391,11 +400,24 @@ def plan_adoption(situation: Situation) -> Plan | None:
     situation = replace(situation.with_readings([writer]), passed_over=frozenset({writer.key}))
     choice = choose_successor(situation)
     adopted = outcome(choice.replica_set, writer)
-    if any(replica.key in adopted.lost for replica in choice.replica_set.reachable):
-        return None
+    if lost := next((replica.key for replica in choice.replica_set.reachable if replica.key in adopted.lost), None):
+        reason = f"{lost} could not follow {writer.key}: {adopted.lost[lost]}"
+        return refused(situation, (), PlanRefusal.SIBLINGS_NOT_RELOCATED, reason)
     reason = "it was promoted by an operator, and lacks no transaction of a reachable server"
-    plan = _promotion(situation, choice, adopted, reason)
-    return None if plan.successor is None else plan
+    return _promotion(situation, choice, adopted, reason)
+
+
+def _why_not_adopted(situation: Situation, writer: Instance) -> str:
+    """Return why the state of a promoted replica forbids keeping it as the primary; empty if it does not."""
+    if any(by_position(replica, situation.failed) for replica in situation.direct_replicas):
+        return f"replicas use file positions, and the position at which {writer.key} was promoted is not known"
+    if lacking := abandoned(situation, writer):
+        holder = min(lacking)
+        return f"{holder} has {lacking[holder]}, which {writer.key} lacks"
+    if not applied_all(writer, situation.failed):
+        return f"{writer.key} may not have applied its relay log"
+    banned = situation.cluster.banned(writer)
+    return banned and f"{writer.key} is never promoted: {banned}"
 
 
 def _to_target(situation: Situation, choice: Choice, best: Outcome, target: InstanceKey) -> Plan:
@@ -559,7 +581,7 @@ def plan_forced(situation: Situation) -> Plan:
 
 def why_not_forced(situation: Situation) -> Obstacle | None:
     """Return why a requested failover is refused before it changes anything; None if it is not."""
-    if plan_adoption(situation) is not None:
+    if (adoption := plan_adoption(situation)) is not None and adoption.successor is not None:
         return None  # The second primary is the one to publish.
     obstacle = why_no_primary(situation)
     if obstacle is not None or situation.kind is not RecoveryKind.FORCED_TAKEOVER:

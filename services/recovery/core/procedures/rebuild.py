@@ -6,6 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
@@ -264,7 +265,8 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
         if has_filters(replica) is False and not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)
-        if not situation.cluster.is_forked(replica)
+        if not (situation.cluster.is_forked(replica) or situation.cluster.skipped_by(replica))
+        if not needs_row_check(situation.cluster.record_at(replica.key), replica)
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
 

@@ -36,7 +36,7 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
-from services.recovery.core.safety.loss import why_crash_may_lose
+from services.recovery.core.safety.loss import why_crash_may_lose, with_skipped_writes
 from services.recovery.core.servers.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
@@ -314,21 +314,28 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     if has_filters(target) and choice.replica_set.has_unfiltered:
         reason = "its replication filters exclude some changes that other replicas have"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
-    if not situation.force and (skipped := choice.replica_set.skipped_of(target)):
-        reason = f"{target.key} cannot be promoted: it has written {skipped}, which other servers would skip"
+    if not situation.force and (reason := _why_write_is_skipped(choice, target)):
         remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{reason}; {remedy}"
-    policy = situation.policy
-    if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(_loss(target), policy):
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}; {remedy}"
+    policy, loss = situation.policy, _loss(situation, target)
+    if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
     return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
 
 
-def _loss(target: Instance) -> Loss:
+def _why_write_is_skipped(choice: Choice, target: Instance) -> str:
+    """Return which write a MariaDB replica and the other servers would not share after its promotion; empty = none."""
+    if skipped := choice.replica_set.cluster.skipped_by(target):
+        return f"it has skipped {skipped}, which would be lost"
+    written = choice.replica_set.skipped_of(target)
+    return written and f"it has written {written}, which other servers would skip"
+
+
+def _loss(situation: Situation, target: Instance) -> Loss:
     if has_filters(target):
         reason = f"the replication filters of {target.key} exclude some changes whose GTIDs it has"
         return Loss(LossState.UNKNOWN, "", reason)
-    return NO_LOSS
+    return with_skipped_writes(NO_LOSS, situation, target)
 
 
 def _all_by_position(choice: Choice, target: Instance) -> bool:
@@ -426,7 +433,7 @@ def _plan(situation: Situation, choice: Choice, result: Outcome) -> Plan:
     return situation.plan(
         target.key,
         (),
-        _loss(target),
+        _loss(situation, target),
         candidates=explain(choice, result, "the target of the switchover"),
         lost_replicas=tuple(sorted([*result.lost, *([failed] if back else [])])),
         followers=tuple(sorted([*result.sources, *([failed] if returns else [])])),

@@ -71,7 +71,16 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
     if has is None:
         return Loss(LossState.UNKNOWN, "", "the position of the new primary could not be read")
 
-    return _with_contenders(_loss_of_primary(situation, successor, holdings, has), situation, successor, has)
+    loss = with_skipped_writes(_loss_of_primary(situation, successor, holdings, has), situation, successor)
+    return _with_contenders(loss, situation, successor, has)
+
+
+def with_skipped_writes(loss: Loss, situation: Situation, successor: Instance) -> Loss:
+    """Return a loss with the writes that a successor has skipped. The record has only the last one of each writer."""
+    if not (skipped := situation.cluster.skipped_by(successor)):
+        return loss
+    proof = f"{successor.key} has skipped {skipped}, which a primary wrote before its promotion"
+    return Loss(LossState.UNKNOWN, loss.gtid_set, proof, acknowledged=loss.acknowledged)
 
 
 def _loss_of_primary(
@@ -278,7 +287,8 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
-    return all_read and (is_compared or is_absent(situation.primary)) and not (has_filters(successor) or loss.gtid_set)
+    is_partial = has_filters(successor) or situation.cluster.skipped_by(successor)
+    return all_read and (is_compared or is_absent(situation.primary)) and not (is_partial or loss.gtid_set)
 
 
 def is_unacknowledged(loss: Loss) -> bool:

@@ -8,12 +8,14 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.procedures.changes.context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.steps.operations import ExpectSource
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.role import Role
 from services.shared.topology.server import SemiSync, ServerSettings
 from tests.support.recovery.topologies import (
     READ,
@@ -385,3 +387,21 @@ def test_every_kind_of_change_has_a_planner() -> None:
 
 def test_instance_that_is_not_known_is_not_changed() -> None:
     assert planned(K.START_REPLICATION, of="nobody").refusal is R.UNREACHABLE
+
+
+@pytest.mark.parametrize(
+    ("role", "cause", "statements"),
+    [
+        (Role.REPLICA, StopCause.RESTART, ["STOP REPLICA"]),
+        (Role.LEFT, StopCause.LASTING, ["STOP REPLICA"]),
+        (Role.REPLICA, StopCause.LASTING, []),
+    ],
+)
+def test_stopped_replica_is_stopped_again_if_primacy_would_start_it(
+    role: Role, cause: StopCause, statements: list[str]
+) -> None:
+    server, record = stopped(never_started=True), record_of(ALIVE)
+    member = MemberRecord(server.server_uuid, server.key, role, server.process, stop_cause=cause)
+    cluster = cluster_of(ALIVE, server, record=replace(record, members=(*record.members, member)))
+    plan = plan_change(ChangeContext(cluster, ChangeRequest(K.STOP_REPLICATION, server.key, nicely=True)))
+    assert [statement for step in plan.steps for statement in step.statements] == statements

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.cluster.record import PASSING_CAUSES
+from services.recovery.core.cluster.stops import stop_cause
 from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
@@ -32,6 +34,7 @@ from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
+from services.shared.topology.role import Role
 
 
 def plan_start(context: ChangeContext) -> ChangePlan:
@@ -65,10 +68,10 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
     """Plan to stop both threads of a replica, at once, or after the relay log is applied."""
     replica = context.instance
     channel = context.channel_of(replica)
-    threads = (channel.io_state, channel.sql_state)
-    if threads == (ThreadState.OFF, ThreadState.OFF):
+    is_stopped = (channel.io_state, channel.sql_state) == (ThreadState.OFF, ThreadState.OFF)
+    if is_stopped and not _would_be_started(context, replica, channel):
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already stopped")
-    if not context.request.nicely:
+    if is_stopped or not context.request.nicely:
         return context.plan((stop_step(replica, channel),))
     if channel.sql_delay:
         raise Refused(
@@ -84,6 +87,14 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
             stop_step(replica, channel),
         )
     )
+
+
+def _would_be_started(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> bool:
+    """Return whether primacy may start a stopped channel, until the record has the stop of an operator."""
+    member = context.cluster.record_at(replica.key)
+    if member is None or member.role is Role.PRIMARY or channel not in replica.channels:
+        return False
+    return member.role in (Role.LEFT, Role.FENCED) or stop_cause(member, replica) in PASSING_CAUSES
 
 
 def plan_reset(context: ChangeContext) -> ChangePlan:

@@ -1,0 +1,45 @@
+"""Since when a cluster has been healthy, by the conditions of analysis. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.cluster.record import ClusterRecord
+
+_OF_ABSENCE: Final = (Condition.TYPE_MONITORED, Condition.TYPE_REPLICATING)
+
+
+def shows_problem(cluster: ClusterRecord | None, conditions: Sequence[Condition]) -> bool:
+    """Return whether the conditions of analysis show a problem.
+
+    The absence of a member with an unacknowledged surplus does not count: its copy stops and restarts it.
+    """
+    members = () if cluster is None else cluster.members
+    awaited = {str(member.endpoint) for member in members if member.has_unacknowledged_surplus}
+
+    def is_excused(cause: Condition) -> bool:
+        is_absence = cause.type in _OF_ABSENCE or cause.status == Condition.STATUS_UNKNOWN
+        return cause.status == Condition.STATUS_TRUE or (is_absence and cause.instance in awaited)
+
+    return not all(is_excused(cause) for condition in conditions for cause in (condition, *condition.further_causes))
+
+
+def healthy_since(
+    cluster: ClusterRecord, conditions: Sequence[Condition], problem_time: datetime | None
+) -> datetime | None:
+    """Return since when the conditions of analysis have shown no problem; None: they show one.
+
+    Args:
+        problem_time: Until when they last showed one; None = not known. A condition that stays false because of an
+            awaited member has no transition when another cause ends.
+    """
+    if not conditions or shows_problem(cluster, conditions):
+        return None
+    since = max(condition.transition_time.ToDatetime(UTC) for condition in conditions)
+    if all(condition.status == Condition.STATUS_TRUE for condition in conditions):
+        return since
+    return None if problem_time is None else max(since, problem_time)
