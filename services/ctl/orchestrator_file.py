@@ -85,7 +85,7 @@ _REASONS: Final = (
     (".*Agent.*|.*Seed.*", "there are no agents; see `primacy server rebuild`"),
     ("Auth.*|HTTPAuth.*|PowerAuth.*|ReadOnly|AccessToken.*|OAuth.*", "callers have roles; see `primacy access invite`"),
     ("Listen.*|HTTPAdvertise|URLPrefix|Status.*|Use(SSL|MutualTLS)|SSL.*", "the gateway has port 14056, and TLS"),
-    ("Graphite.*", "metrics are sent every 10 s, below metrics_graphite_prefix and the name of the node"),
+    ("Graphite.*", "metrics are sent every 10 s, below the prefix in metrics_exporter and the name of the node"),
     (
         "AuditLogFile|AuditToBackendDB|Debug|EnableSyslog",
         "see `primacy history --calls`, and the settings audit_log and log_level",
@@ -169,7 +169,7 @@ def translate(content: Mapping[str, Any]) -> Translation:
     parts = (
         "# Imported from orchestrator. While orchestrator runs, keep the policy and the comments below as they are.\n",
         _lines({"audit_log": "syslog" if source.take("AuditToSyslog", bool) else None}),
-        _lines({"metrics_graphite": graphite and _with_port(graphite, 2003)}),
+        _lines({"metrics_exporter": graphite and f"graphite://{_with_port(graphite, 2003)}"}),
         f"\n[mysql]\n{_lines(_mysql(source))}",
         f"\n[discovery]\n{_lines(_discovery(source))}",
         f'\n[recovery]\npolicy = "advise"  # Remove this line at the switch.\n{_lines(stores, _AT_THE_SWITCH)}',

@@ -21,7 +21,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from services.shared.runtime.graphite import Graphite
 from services.shared.runtime.process import await_free
-from services.shared.runtime.settings import METRICS_EXPORTERS, ServiceSettings, load_exporter
+from services.shared.runtime.settings import METRICS_EXPORTERS, ServiceSettings, load_exporter, parse_graphite_url
 from services.shared.runtime.tracing import resource_of
 
 _READ_TIMEOUT_S: Final = 5.0
@@ -53,11 +53,10 @@ class Metrics:
 
     @classmethod
     def of(cls, settings: ServiceSettings, service: str) -> Self:
-        """Return the metrics of a service, for the receivers in its settings."""
-        exporter = load_exporter(METRICS_EXPORTERS, settings.metrics_exporter) if settings.metrics_exporter else None
-        address, prefix = settings.metrics_graphite, settings.metrics_graphite_prefix
-        graphite = Graphite(address, prefix, settings.node) if address else None
-        return cls(exporter, graphite, service=service, node=settings.node)
+        """Return the metrics of a service, for the receiver in its settings."""
+        if carbon := parse_graphite_url(name := settings.metrics_exporter):
+            return cls(graphite=Graphite(*carbon, settings.node), service=service, node=settings.node)
+        return cls(load_exporter(METRICS_EXPORTERS, name) if name else None, service=service, node=settings.node)
 
     def meter(self, service: str) -> Meter:
         """Return the meter that creates the instruments of a service."""

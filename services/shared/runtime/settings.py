@@ -81,8 +81,24 @@ def parse_exporter(value: object) -> str:
     return _installed("spans", entry_points(group=EXPORTERS).names, value) if value else ""
 
 
+def parse_graphite_url(text: str) -> tuple[str, str] | None:
+    """Return `host:port` and the prefix of `graphite://HOST:PORT[/PREFIX]`; None for a text without that scheme.
+
+    Raises:
+        ValueError: The address or the prefix is malformed.
+    """
+    if not text.startswith("graphite://"):
+        return None
+    address, _, prefix = text.removeprefix("graphite://").partition("/")
+    if not all(part.isascii() and part.replace("-", "_").isidentifier() for part in prefix.split(".") if prefix):
+        raise ValueError(f"the prefix {prefix!r} must consist of names, separated by dots")
+    return parse_host_port(address), prefix or "primacy"
+
+
 def parse_metrics_exporter(value: object) -> str:
-    """Check that a metrics exporter is installed, like `parse_exporter`."""
+    """Check that a metrics exporter is installed, like `parse_exporter`, or is a valid URL of Graphite."""
+    if parse_graphite_url(str(value)):
+        return str(value)
     # Prometheus reads metrics itself (`metrics`): the exporter with its name sends nothing.
     return _installed("metrics", entry_points(group=METRICS_EXPORTERS).names - {"prometheus"}, value) if value else ""
 
@@ -190,11 +206,7 @@ class ServiceSettings(BaseSettings):
     loopback, at the ports of the services plus 100."""
     metrics_exporter: MetricsExporter = ""
     """Name of an OpenTelemetry exporter for metrics (`otlp_proto_grpc`, `console`), which reads its own settings,
-    such as `OTEL_EXPORTER_OTLP_ENDPOINT`; empty = none."""
-    metrics_graphite: OptionalHostPort = ""
-    """`HOST:PORT` of Graphite's plaintext receiver, usually port 2003, which then gets all metrics; empty = none."""
-    metrics_graphite_prefix: str = Field(default="primacy", pattern=r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$")
-    """Start of the paths in Graphite; the name of the node follows."""
+    such as `OTEL_EXPORTER_OTLP_ENDPOINT`; or `graphite://HOST:PORT[/PREFIX]`. Empty = none."""
     spans_exporter: Exporter = ""
     """Name of an installed OpenTelemetry exporter for the spans of traced calls (`otlp_proto_grpc`, `console`),
     which reads its own settings; empty = none."""
@@ -243,7 +255,7 @@ class ServiceSettings(BaseSettings):
     @property
     def has_metrics(self) -> bool:
         """Whether this service serves or sends metrics."""
-        return bool(self.metrics_listen or self.metrics_exporter or self.metrics_graphite)
+        return bool(self.metrics_listen or self.metrics_exporter)
 
     @property
     def tls_enabled(self) -> bool:

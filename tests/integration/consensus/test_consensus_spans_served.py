@@ -65,7 +65,7 @@ async def test_collector_gets_spans_and_metrics_over_otlp(tmp_path: Path) -> Non
 async def test_carbon_stores_the_metrics(tmp_path: Path) -> None:
     async with Carbon(tmp_path) as carbon:
         address = carbon.address.removeprefix("carbon://")
-        options = {"metrics_graphite": address, "metrics_graphite_prefix": "db.ha", "metrics_interval": "1s"}
+        options = {"metrics_exporter": f"graphite://{address}/db.ha", "metrics_interval": "1s"}
         async with consensus_group(tmp_path, 1, extra={**options, "profile": "wan"}) as group:
             member = group.member(1)
             member.start()

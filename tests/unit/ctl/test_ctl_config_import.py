@@ -69,7 +69,8 @@ def report(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Any:
 def test_node_touches_nothing_until_the_switch(tmp_path: Path) -> None:
     file = tmp_path / "primacy.toml"
     before = read_settings(RecoverySettings, {"PRIMACY_CONFIG": str(file)})
-    assert (before.policy, before.key_value_stores, before.metrics_graphite) == (Mode.ADVISE, (), "graphite:2003")
+    assert (before.policy, before.key_value_stores) == (Mode.ADVISE, ())
+    assert before.metrics_exporter == "graphite://graphite:2003"
     assert [(hook.subject, hook.background) for hook in before.hooks.hooks] == [("post_failover/imported-1", True)]
     file.write_text(re.sub(r"(?m)^# at the switch: |^policy.*", "", file.read_text()))
     after = read_settings(RecoverySettings, {"PRIMACY_CONFIG": str(file)})
