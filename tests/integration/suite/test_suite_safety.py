@@ -95,7 +95,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
             for sibling in siblings:
                 assert await has_applied(sibling, await executed_gtids(r1), within=10)
         else:
-            await blocked_because(suite, f"{r1.endpoint} is writable")
+            await blocked_because(suite, f"{r1.endpoint} cannot be adopted")
         assert await writable((r1, *siblings)) == [r1]
 
 
