@@ -542,6 +542,11 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
         {"record": recorded(Role.FENCED, a={"rewound": "0-99-101"})}, Row.NOT_ROLLED_BACK, {"a": Role.DIVERGED},
     ),
+    "the same, before its fence, in a cluster that is only watched": (
+        (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
+        {"record": recorded(Role.DEPOSED, a={"rewound": "0-99-101"}), "mode": Mode.OBSERVE},
+        Row.ATTACHED_UNCHECKED, {"a": Role.DIVERGED},
+    ),
     "crashed primary is about to start": ((UP, CRASHED), STARTING, Row.REWIND, RecoveryKind.REWIND),
     "the same, but the cluster is only watched": ((UP, CRASHED), {**STARTING, "mode": Mode.OBSERVE}, Row.REWIND, {}),
     "member of a group is writable": (

@@ -95,6 +95,13 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.RESTARTED_RIVAL, LEFT, NEW_PROCESS, [it.may_have_branched], Role.RIVAL),
     Rule(Row.CLAIM_ENDED, CONTENDERS, RESPONDS, [], Role.LEFT),
     Rule(Row.ATTACHED_BY_HAND, FENCED + UNUSABLE, RESPONDS, [it.is_attached], do.confirm_as_replica),
+    Rule(
+        Row.ATTACHED_UNCHECKED,
+        DEPOSED,
+        RESPONDS,
+        [it.is_only_watched, it.is_attached, it.may_have_cut_rows],
+        Role.DIVERGED,
+    ),
     Rule(Row.ATTACHED_BY_OTHERS, DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),
     Rule(Row.FOLLOWS, LEFT, RESPONDS, [it.follows], do.confirm_as_replica),
     Rule(Row.OUT_OF_ORDER, REPLICAS + DEPOSED + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),

@@ -53,6 +53,7 @@ class Row(enum.Enum):
     RESTARTED_RIVAL = enum.auto()
     CLAIM_ENDED = enum.auto()
     ATTACHED_BY_HAND = enum.auto()
+    ATTACHED_UNCHECKED = enum.auto()
     ATTACHED_BY_OTHERS = enum.auto()
     FOLLOWS = enum.auto()
     OUT_OF_ORDER = enum.auto()
