@@ -163,7 +163,7 @@ def join(
             replace_file(file, content, _PUBLIC)
             if started:
                 if options.user and options.state_file == STATE_FILE:
-                    _give_state_directory(options.user)
+                    give_directory(STATE_FILE.parent, options.user)
                 systemctl(_UNIT, "enable")
                 asyncio.run(reload_haproxy(partial(systemctl, _UNIT, "reload-or-restart"), options.relay_port, _CALL_S))
     lines = [line(good("Wrote"), f" {file}.")]
@@ -190,14 +190,16 @@ def _replaceable_configuration(file: Path) -> bytes:
     return content
 
 
-def _give_state_directory(user: str) -> None:
-    """Let HAProxy save its routes: Debian's package leaves that directory to root."""
-    with file_errors():
-        STATE_FILE.parent.mkdir(exist_ok=True)
-        try:
-            shutil.chown(STATE_FILE.parent, user)
-        except LookupError:
-            raise CtlError(f"there is no user {user}; repeat the command with --user", Exit.USAGE) from None
+def give_directory(directory: Path, user: str) -> None:
+    """Make a user the owner of a directory, which may be missing; raise `CtlError` or `OSError`.
+
+    Debian's package leaves the directory in which HAProxy saves its routes to root.
+    """
+    directory.mkdir(exist_ok=True)
+    try:
+        shutil.chown(directory, user)
+    except LookupError:
+        raise CtlError(f"there is no user {user}; repeat the command with --user", Exit.USAGE) from None
 
 
 @contextlib.contextmanager

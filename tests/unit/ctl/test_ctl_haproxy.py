@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import pwd
 from pathlib import Path
 
 import pytest
 
 from lab.nodes.command_line import primacy
 from services.ctl.__main__ import run
-from services.ctl.commands.routing import restored_on_failure
+from services.ctl.commands.routing import give_directory, restored_on_failure
 from services.ctl.failure import CtlError, Exit
 from services.ctl.views.haproxy import STATE_FILE, USER, Gateways, RoutedCluster, configuration
 from services.shared.runtime.private_files import replace_file
@@ -72,3 +74,12 @@ def test_files_are_restored_after_a_failure(tmp_path: Path) -> None:
             replace_file(file, b"rejected")
         raise CtlError("the reload has failed", Exit.UNAVAILABLE)
     assert [(file.read_bytes(), file.stat().st_mode & 0o777) for file in tmp_path.iterdir()] == [(b"former", 0o640)]
+
+
+def test_directory_of_the_routes_is_given_to_an_existing_user(tmp_path: Path) -> None:
+    user = pwd.getpwuid(os.geteuid()) if os.geteuid() else pwd.getpwnam("nobody")  # Only root can give files away.
+    directory = tmp_path / "haproxy"
+    give_directory(directory, user.pw_name)
+    assert directory.stat().st_uid == user.pw_uid
+    with pytest.raises(CtlError, match="there is no user no-such-user"):
+        give_directory(directory, "no-such-user")
