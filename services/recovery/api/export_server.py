@@ -15,7 +15,7 @@ from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed
+from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, tail_export_command
 from services.recovery.export.errors import ExportFailed, as_export_failure
 from services.recovery.export.files import export_to_directory, saved_export
 from services.recovery.ports import Agents
@@ -79,7 +79,14 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         context.add_done_callback(end)
         while not (await asyncio.wait([result], timeout=1))[0]:
             yield pb.ExportErrantResponse(progress=progress)
-        for path, file in result.result().items():
+        try:
+            opened = result.result()
+        except ExportFailed as failure:
+            if request.saved or not (command := self._tail_command(server)):
+                raise
+            problem = f"{failure.problem}; what its rewind has cut is exported by {command}"
+            raise ExportFailed(failure.instance, problem) from failure
+        for path, file in opened.items():
             data = None
             while data is None or len(data) == _CHUNK:
                 data = await asyncio.to_thread(file.read, _CHUNK)
@@ -90,6 +97,14 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
             return await self._agents.read_tail(server, name.removeprefix(SAVED_TAIL))
         except AgentFailed as failure:
             raise ExportFailed(str(server), f"its agent: {failure}") from None
+
+    def _tail_command(self, server: InstanceKey) -> str:
+        """Return the command that exports what a rewind has cut from the log of a server; empty = nothing."""
+        snapshot = self._node_state.snapshot
+        instance = snapshot.instances.get(server)
+        record = None if instance is None else self._node_state.primaries.get(instance.cluster_id)
+        member = None if record is None else record.member_at(snapshot, server)
+        return tail_export_command(server, member.rewind_id) if member is not None and member.rewound else ""
 
     def _primary_for(self, server: InstanceKey) -> InstanceKey:
         snapshot = self._node_state.snapshot

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, AgentRefused, search_start
+from services.recovery.core.servers.agents import AgentFailed, AgentRefused, search_start, tail_export_command
 from services.recovery.core.servers.positions import executed, own_transactions, union
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
@@ -108,7 +108,7 @@ async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: E
         file = await agents.rewind(recovery.failed, recovery.recovery_id, recovery.rewound, guard)
     except AgentFailed as failure:
         return StepResult(command.step.number, StepState.FAILED, error=f"its agent has confirmed no rewind: {failure}")
-    export = f"`primacy server errant export {recovery.failed} --saved {SAVED_TAIL}{recovery.recovery_id}`"
+    export = tail_export_command(recovery.failed, recovery.recovery_id)
     return command.done(f"cut {recovery.rewound} from its binary log; {export} fetches them from {file}")
 
 

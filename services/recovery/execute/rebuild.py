@@ -10,7 +10,7 @@ from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import SAVED_TAIL
+from services.recovery.core.servers.agents import tail_export_command
 from services.recovery.core.servers.inventory import (
     Inventory,
     Table,
@@ -157,9 +157,8 @@ def export(work: Work[ExportCommand]) -> StepResult:
         return work.failed(f"{error}; its data is kept")
     outcome = f"{result} (on {work.command.recovery.node})" if result.path else str(result)
     if work.command.rewound:
-        name = f"{SAVED_TAIL}{work.command.rewind_id}"
         outcome += (
-            f"; what its rewind has cut is exported by `primacy server errant export {result.server} --saved {name}`"
+            f"; what its rewind has cut is exported by {tail_export_command(result.server, work.command.rewind_id)}"
         )
     return work.done(outcome)
 

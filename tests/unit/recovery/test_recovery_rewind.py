@@ -1,28 +1,56 @@
-"""Each condition of a rewind."""
+"""Each condition of a rewind, of the kill before it, and of the check after it."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from primacy.recovery.v1.export_pb2 import ExportErrantRequest
 
+from services.recovery.api.export_server import ExportServicer
+from services.recovery.controller import with_agents
+from services.recovery.controller.deposed_watcher import DeposedWatcher
+from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
-from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.procedures.rebuild import plan_rebuild
+from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
+from services.recovery.core.procedures.run import Abort, Run
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
+from services.recovery.core.servers.agents import AgentFailed, AgentRefused
+from services.recovery.core.steps.fence import lock_out_step
+from services.recovery.core.steps.rewind import CheckRowsCommand
+from services.recovery.execute.executor import StepExecutor
+from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.export.errors import ExportFailed
+from services.recovery.ports import Agents
+from services.shared.mysql.connect import ConnectionSettings
 from services.shared.registry.policy import Policy
-from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import MariadbGtidState, ServerSettings
+from services.shared.topology.server import MariadbGtidState, ServerSettings, WaitCause
 from services.shared.topology.snapshot import TopologySnapshot
+from tests.support.recovery.executor import FakeExecutor
+from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
+from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
     PROCESS,
+    READ,
     SEMI_SYNC,
     UNREADABLE,
     P,
@@ -31,14 +59,16 @@ from tests.support.recovery.topologies import (
     mariadb_primary,
     mariadb_replica,
     primary,
+    record_of,
     replica,
+    snapshot,
     uuid,
 )
 
 WAITS = replace(SEMI_SYNC, wait_point="AFTER_SYNC")
 FLUSHES = ServerSettings(sync_binlog=1, flush_log_at_commit=1)
 BOUND = AcknowledgedTransactions(
-    AcknowledgedState.BOUNDED, gtids(100), NOW + timedelta(days=1), log_position=BinlogPosition("binlog.000001", 4)
+    AcknowledgedState.BOUNDED, gtids(100), UNTIL_ACKNOWLEDGED, log_position=BinlogPosition("binlog.000001", 4)
 )
 OLD, NEW, OTHER = (
     primary(semi_sync=WAITS, settings=FLUSHES),
@@ -60,22 +90,21 @@ MARIADB: dict[str, Any] = {
 }
 
 
-def objection(
-    old: Instance = OLD,
-    new: Instance = NEW,
-    other: Instance = OTHER,
-    tail: str = f"{uuid(1)}:101-102",
-    other_role: Role = Role.REPLICA,
-    policy: Policy | None = None,
-    **facts: Any,
-) -> str:
+def after_failover(
+    old: Instance = OLD, new: Instance = NEW, other: Instance = OTHER, other_role: Role = Role.REPLICA, **facts: Any
+) -> Cluster:
+    """Return a cluster whose first member is the old primary; further keyword arguments are fields of its record."""
     members = (
-        MemberRecord(old.server_uuid, P, **{"role": Role.DEPOSED, "acknowledged": BOUND, **facts}),
+        MemberRecord(old.server_uuid, old.key, **{"role": Role.DEPOSED, "acknowledged": BOUND, **facts}),
         MemberRecord(new.server_uuid, new.key, Role.PRIMARY, PROCESS),
         MemberRecord(other.server_uuid, other.key, other_role, PROCESS),
     )
     record = ClusterRecord(CLUSTER, "shop", new.key, new.server_uuid, 2, members=members)
-    cluster = Cluster(CLUSTER, record, TopologySnapshot().with_instances((old, new, other)))
+    return Cluster(CLUSTER, record, TopologySnapshot().with_instances((old, new, other)))
+
+
+def objection(tail: str = f"{uuid(1)}:101-102", policy: Policy | None = None, **facts: Any) -> str:
+    cluster = after_failover(**facts)
     member = cluster.members[0]
     return why_no_rewind(member, policy or Policy(), NOW) or why_tail_stays(member, cluster, tail)
 
@@ -127,3 +156,94 @@ def test_only_mariadb_needs_a_check_of_its_rows_and_no_copy_does() -> None:
     assert needs_row_check(replace(record, role=Role.DIVERGED), mariadb_primary())
     assert not needs_row_check(record.with_data_of_primary(), mariadb_primary())
     assert not needs_row_check(record, primary())
+
+
+def fence_in(cluster: Cluster, **facts: Any) -> Run:
+    run = Run(Recovery("r", RecoveryKind.FORMER_PRIMARY, CLUSTER, P, **facts), cluster, timedelta(seconds=1))
+    run.snapshot, run.now, run.asks_for_rewinds = cluster.snapshot, NOW, True
+    return run
+
+
+def state_of(cluster: Cluster) -> NodeState:
+    assert cluster.record is not None
+    state = NodeState(primaries={CLUSTER: cluster.record})
+    state.replace_topology(snapshot(*cluster.snapshot.instances.values()))
+    return state
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_killed"),
+    [({}, True), ({"acknowledged": None}, False), ({"acknowledged": replace(BOUND, gtid_set=gtids(101))}, False)],
+)
+def test_a_server_is_killed_only_if_a_rewind_can_follow(facts: dict[str, Any], is_killed: bool) -> None:
+    assert (next(kill_for_rewind(fence_in(after_failover(**facts))), None) is not None) is is_killed
+
+
+@pytest.mark.parametrize(
+    ("asks_for_rewinds", "acknowledged", "cause", "is_locked_out"),
+    [
+        (True, MARIADB["acknowledged"], WaitCause.SEMI_SYNC, False),
+        (True, MARIADB["acknowledged"], None, True),
+        (True, None, WaitCause.SEMI_SYNC, True),
+        (False, MARIADB["acknowledged"], WaitCause.SEMI_SYNC, True),
+    ],
+)
+def test_the_lock_out_spares_only_waiting_commits_that_a_rewind_can_cut(
+    asks_for_rewinds: bool, acknowledged: AcknowledgedTransactions | None, cause: WaitCause | None, is_locked_out: bool
+) -> None:
+    old, agents, session = MARIADB["old"], Mock(Agents), Mock()
+    agents.asks_for_rewinds.return_value = asks_for_rewinds
+    session.wait_cause.return_value, session.read_server.return_value = cause, old
+    state = state_of(after_failover(old, MARIADB["new"], MARIADB["other"], acknowledged=acknowledged))
+    node = recovery_node(state, FakeLease(7), FakeConsensus(), FakeExecutor(FakeFleet()))
+    watcher = DeposedWatcher(replace(node, agents=agents), lambda _: None)
+    executor = StepExecutor(ExecutorSettings(ConnectionSettings("primacy", "")), Mock())
+
+    executor._await_answer(session, old, lambda: watcher._lock_out(CLUSTER, old))
+
+    sent = tuple(call.args[0] for call in session.send_at_once.call_args_list)
+    assert sent == (lock_out_step(old).operations if is_locked_out else ())
+
+
+@pytest.mark.parametrize(("failure", "is_repeated"), [(AgentFailed("silent"), True), (AgentRefused("no file"), False)])
+async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_it(
+    failure: AgentFailed, is_repeated: bool
+) -> None:
+    old, agents = MARIADB["old"], Mock(Agents, read_tail=AsyncMock(side_effect=failure))
+    cluster = after_failover(old, MARIADB["new"], MARIADB["other"], rewound="0-1-101")
+    run = fence_in(cluster, loss=Loss(LossState.PROVEN_NONE))
+    procedure = check_rows(run)
+    (command,) = next(procedure).steps
+    assert isinstance(command, CheckRowsCommand)
+
+    command = replace(command, instance=old)
+    result = await with_agents.check_rows(command, FakeLease(7).guard(), agents, FakeExecutor(FakeFleet()))
+    with pytest.raises(Abort if is_repeated else StopIteration):
+        procedure.send([result])
+
+    assert run.recovery.loss is not None
+    assert run.recovery.loss.gtid_set == ("" if is_repeated else "0-1-101")
+
+
+@pytest.mark.parametrize(("rewound", "donor"), [("", key("a")), ("0-99-101", P)])
+def test_a_member_with_an_unchecked_rewind_is_no_donor(rewound: str, donor: InstanceKey) -> None:
+    state = MariadbGtidState(binlog_state="0-1-100")
+    healthy: dict[str, Any] = {"io_state": ThreadState.ON, "mariadb_gtid_state": state}
+    a, b = (mariadb_replica(name, settings=ChannelSettings(filters=ReplicationFilters()), **healthy) for name in "ab")
+    present = mariadb_primary(reading=READ, mariadb_gtid_state=state)
+    record = record_of(present, b, diverged=a)
+    members = (replace(member, rewound=rewound) if member.endpoint == a.key else member for member in record.members)
+    cluster = Cluster(CLUSTER, replace(record, members=tuple(members)), snapshot(present, a, b))
+    plan = plan_rebuild(Situation(cluster, b.key, NOW, RecoveryKind.REBUILD, target=P, rebuild_hook="copy"))
+    assert [step.source for step in plan.steps if step.kind is StepKind.COPY] == [donor], plan.refusal_reason
+
+
+@pytest.mark.parametrize("rewound", ["", f"{uuid(1)}:101"])
+async def test_a_failed_export_names_the_saved_tail(tmp_path: Path, rewound: str) -> None:
+    old = replace(OLD, key=InstanceKey("127.0.0.1", 1))  # No server listens there.
+    state = state_of(after_failover(old, rewound=rewound, rewind_id="r-1"))
+    servicer = ExportServicer(state, Mock(Agents), ConnectionSettings("primacy", ""), tmp_path)
+    with pytest.raises(ExportFailed) as failure:
+        async for _ in servicer.ExportErrant(ExportErrantRequest(instance=key_to_proto(old.key)), Mock()):
+            pass
+    assert ("`primacy server errant export 127.0.0.1:1 --saved rewound-r-1`" in str(failure.value)) is bool(rewound)

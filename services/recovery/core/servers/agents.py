@@ -20,6 +20,11 @@ SAVED_TAIL: Final = "rewound-"
 """With the ID of a rewind, the name under which its transactions are exported."""
 
 
+def tail_export_command(server: InstanceKey, rewind_id: str) -> str:
+    """Return the command that exports what a rewind has cut, in backticks."""
+    return f"`primacy server errant export {server} --saved {SAVED_TAIL}{rewind_id}`"
+
+
 class AgentFailed(Exception):
     """An agent has refused an action or has not responded; the text is the reason."""
 
