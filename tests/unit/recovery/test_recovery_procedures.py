@@ -24,7 +24,7 @@ from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule, Policy
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import MariadbGtidState
@@ -347,10 +347,10 @@ def with_skipped_write(server: Instance, *replicas: Instance) -> Cluster:
 
 
 def test_replica_that_has_skipped_a_write_is_no_donor_of_a_rebuild() -> None:
-    servers = primary(reading=READ), live("a"), live("b")
-    cluster = with_skipped_write(*servers[1:])
-    plan = planned(*servers, cluster=cluster, kind=RecoveryKind.REBUILD, failed=key("b"), target=P)
-    assert [step.source for step in plan.steps if step.kind is StepKind.COPY] == [P]
+    servers = primary(reading=READ), live("a", settings=ChannelSettings(filters=ReplicationFilters())), live("b")
+    for cluster, donor in ((cluster_of(), key("a")), (with_skipped_write(*servers[1:]), P)):
+        plan = planned(*servers, cluster=cluster, kind=RecoveryKind.REBUILD, failed=key("b"), target=P)
+        assert [step.source for step in plan.steps if step.kind is StepKind.COPY] == [donor]
 
 
 def test_failover_to_a_replica_that_has_skipped_a_write_comes_last_and_states_the_loss() -> None:
@@ -359,6 +359,13 @@ def test_failover_to_a_replica_that_has_skipped_a_write_comes_last_and_states_th
     assert planned(primary(), preferred, behind, cluster=cluster).successor == behind.key
     loss = planned(primary(), preferred, cluster=cluster).loss
     assert (loss.state, "has skipped 0-9-32" in loss.proof) == (LossState.UNKNOWN, True)
+
+
+@pytest.mark.xfail(reason="a candidate does not inherit what its donor has skipped", raises=AssertionError, strict=True)
+def test_catching_up_from_a_replica_that_has_skipped_a_write_states_the_loss() -> None:
+    donor, behind = mariadb_replica("a"), mariadb_replica("b", 20)
+    plan = planned(mariadb_primary(), donor, behind, cluster=with_skipped_write(donor, behind))
+    assert "has skipped 0-9-32" in plan.loss.proof, (plan.successor, plan.interim)
 
 
 def test_switchover_to_a_replica_that_has_skipped_a_write_needs_force() -> None:
