@@ -180,7 +180,7 @@ async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tu
 
 
 async def upgrade(operator: Operator) -> None:
-    (commands,) = blocks("upgrade.md")
+    commands, _of_routers = blocks("upgrade.md")
     for node in operator.nodes:
         await operator.shell(node, commands)
 

@@ -354,18 +354,18 @@ def test_replica_that_has_skipped_a_write_is_no_donor_of_a_rebuild() -> None:
 
 
 def test_failover_to_a_replica_that_has_skipped_a_write_comes_last_and_states_the_loss() -> None:
-    preferred, behind = replica("a", promotion_rule=PromotionRule.PREFER), replica("b", 90)
+    preferred, behind = mariadb_replica("a", promotion_rule=PromotionRule.PREFER), mariadb_replica("b", 90)
     cluster = with_skipped_write(preferred, behind)
-    assert planned(primary(), preferred, behind, cluster=cluster).successor == behind.key
-    loss = planned(primary(), preferred, cluster=cluster).loss
+    assert planned(mariadb_primary(), preferred, behind, cluster=cluster).successor == behind.key
+    loss = planned(mariadb_primary(), preferred, cluster=cluster).loss
     assert (loss.state, "has skipped 0-9-32" in loss.proof) == (LossState.UNKNOWN, True)
 
 
-@pytest.mark.xfail(reason="a candidate does not inherit what its donor has skipped", raises=AssertionError, strict=True)
-def test_catching_up_from_a_replica_that_has_skipped_a_write_states_the_loss() -> None:
-    donor, behind = mariadb_replica("a"), mariadb_replica("b", 20)
+@pytest.mark.parametrize(("position", "successor"), [(20, "a"), (40, "b")])
+def test_replica_that_has_skipped_a_write_is_donor_only_for_one_that_has_it(position: int, successor: str) -> None:
+    donor, behind = mariadb_replica("a"), mariadb_replica("b", position)
     plan = planned(mariadb_primary(), donor, behind, cluster=with_skipped_write(donor, behind))
-    assert "has skipped 0-9-32" in plan.loss.proof, (plan.successor, plan.interim)
+    assert (plan.successor, "has skipped 0-9-32" in plan.loss.proof) == (key(successor), successor == "a")
 
 
 def test_switchover_to_a_replica_that_has_skipped_a_write_needs_force() -> None:

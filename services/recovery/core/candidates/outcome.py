@@ -49,7 +49,7 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
-from services.shared.mysql.extra_transactions import Has, logged_alone, skipped_writes, written_as_replica
+from services.shared.mysql.extra_transactions import Has, is_within, logged_alone, skipped_writes, written_as_replica
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
@@ -355,7 +355,10 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     # A mere doubt is no reason to give up what only the donor has.
     if cluster.banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
-    if gone := without(purged(donor) or empty_set(Flavor.MYSQL), received(candidate, candidate.channels[0].source)):
+    has, skipped = received(candidate, candidate.channels[0].source), cluster.skipped_by(donor)
+    if skipped and not (has and all(is_within(MariadbGtidSet.parse(gtid), str(has)) for gtid in skipped.split(","))):
+        return f"it has skipped {skipped}, and the candidate would skip that unnoticed"
+    if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):
         return f"it has purged {gone}"
     return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), cluster.policy)
 
