@@ -44,6 +44,8 @@ _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = ("several-primaries", "unpublished-writer")
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
 _HOLD: Final = "anti-flapping"
+_LASTING: Final = (_HOLD, "no-fencing-hook", "no-replication-account", "starts-writable")
+"""Causes that a few seconds do not end, however new they are: they follow from settings."""
 _LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait")
 _PROCEDURES: Final = {
     RecoveryKind.SWITCHOVER: "switchover",
@@ -474,7 +476,7 @@ def _advice(problem: _Problem, facts: ClusterFacts) -> Advice:
     advice = advice_from_proto(cause.advice)
     if _is_about_down(cause, facts) and facts.is_replaced(cause.instance):
         return Advice(tuple(option for option in advice.options if option.condition or not problem.is_optional))
-    is_passing = cause.pending and cause.reason != _HOLD and not _rejoin_error(cause, facts)
+    is_passing = cause.pending and cause.reason not in _LASTING and not _rejoin_error(cause, facts)
     return _WAIT if is_passing else advice
 
 

@@ -140,7 +140,7 @@ class Checker:
         server, cluster = write.server, self.cluster_of(write.server)
         may_write = server is cluster.rightful or server in self._promotions.unpublished
         is_complete = may_write and not cluster.lacking_on(server)
-        if is_complete and not self.truth.has_restarted_unnoticed(server):  # It has the settings that primacy wants.
+        if is_complete and self.truth.is_noticed(server, write.process_id):  # It has the settings that primacy wants.
             write = replace(write, is_after_restart=False)
         is_fenced = server in (cluster.published, *cluster.replaced) and server.data.channel is None
         if write.is_on_replica and server not in self._copied and (is_fenced or not server.release.mariadb):

@@ -13,7 +13,7 @@ from services.shared.topology.key import InstanceKey
 from tests.simulation.checker.orders import Orders
 from tests.simulation.checker.tally import Tally
 from tests.simulation.cluster import Cluster
-from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 from tests.simulation.node import Node
@@ -131,10 +131,9 @@ class Truth:
         process = self.agents[server].process if server in self.agents else None
         return process is not None and process.is_alive and not self.world.loop.is_paused(process)
 
-    def has_restarted_unnoticed(self, server: Server) -> bool:
-        """Return whether a server has the settings of a restart, and primacy has had no time to change them."""
-        has_restarted = server.origin is Origin.START and server.process_id > 1
-        return has_restarted and (server, server.process_id) not in self._noticed
+    def is_noticed(self, server: Server, process_id: int) -> bool:
+        """Return whether primacy has had the time to change the settings with which a process has started."""
+        return (server, process_id) in self._noticed
 
     def is_undisturbed_since(self, time_s: float) -> bool:
         return self.last_fault_s <= time_s

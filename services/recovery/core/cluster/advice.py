@@ -104,11 +104,6 @@ def _of_finding(problem: Problem, server: Instance, known: DecisionInput) -> Adv
     return advice
 
 
-def _cluster_name(known: DecisionInput) -> str:
-    listed = known.cluster.snapshot.clusters.get(known.cluster.cluster_id)
-    return (listed.alias if listed is not None else "") or known.cluster.cluster_id
-
-
 def _is_primary(server: Instance, known: DecisionInput) -> bool:
     return known.cluster.primary is not None and known.cluster.primary.key == server.key
 
@@ -314,11 +309,11 @@ def _of_lag(problem: Problem, replica: Instance, known: DecisionInput) -> Advice
 
 def _of_unfit(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
     has_gtids = all(channel.gtid_positioning for channel in replica.channels)
-    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(_cluster_name(known)))
+    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(rehearsed.cluster_name(known)))
 
 
 def _of_incomplete_gtids(_: Problem, __: Instance, known: DecisionInput) -> Advice:
-    return Advice.of(advised.enable_gtid(_cluster_name(known)).that("completes it"))
+    return Advice.of(advised.enable_gtid(rehearsed.cluster_name(known)).that("completes it"))
 
 
 # Transactions that the primary lacks.
@@ -354,21 +349,23 @@ def _of_setback(problem: Problem, server: Instance, known: DecisionInput) -> Adv
 
 def _of_unaccepted_upstream(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
     cluster, channel = known.cluster, _channel_of(problem, server)
-    accept = advised.accept_upstream(_cluster_name(known), problem.channel)
+    accept = advised.accept_upstream(rehearsed.cluster_name(known), problem.channel)
     state = next((upstream.state for upstream in cluster.upstreams if upstream.channel.name == problem.channel), None)
     if cluster.record is None or (channel is not None and why_immovable(channel, server, cluster.servers)):
-        return problem.manual.then(accept) or Advice.of(advised.remove_upstream(_cluster_name(known), problem.channel))
+        return problem.manual.then(accept) or Advice.of(
+            advised.remove_upstream(rehearsed.cluster_name(known), problem.channel)
+        )
     if state is UpstreamState.REMOVED:
         return _until_moved(server, known, "primacy has deleted it")
     if channel is None or not _is_primary(server, known):
-        remove = advised.remove_upstream(_cluster_name(known), problem.channel)
+        remove = advised.remove_upstream(rehearsed.cluster_name(known), problem.channel)
         return Advice.of(accept.that("continues it on the primary")) | Advice.of(remove)
     is_changed = state is UpstreamState.ACCEPTED
     return problem.manual | Advice.of(accept.that("keeps the present options") if is_changed else accept)
 
 
 def _of_stopped_upstream(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    channel, name = _channel_of(problem, primary), _cluster_name(known)
+    channel, name = _channel_of(problem, primary), rehearsed.cluster_name(known)
     remove = Advice.of(advised.remove_upstream(name, problem.channel))
     if channel is None:
         return _until_moved(primary, known, "primacy has created it") | remove

@@ -44,10 +44,12 @@ from services.shared.advice.advice import (
 )
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
+from services.shared.topology.channel import UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
+from services.shared.topology.upstreams import channel_of, why_immovable
 
 _CHANNEL: Final = "its channel, with its account"
 
@@ -59,6 +61,11 @@ def obstacle(reason: str) -> ByHand:
 
 def forgetting(server: InstanceKey, when: str = "it is permanently gone") -> Advice:
     return Advice.of(advised.forget(server), when=when)
+
+
+def cluster_name(known: DecisionInput) -> str:
+    listed = known.cluster.snapshot.clusters.get(known.cluster.cluster_id)
+    return (listed.alias if listed is not None else "") or known.cluster.cluster_id
 
 
 def policy_change(known: DecisionInput, **values: object) -> Request:
@@ -176,6 +183,8 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     server = instance_of(known.cluster.snapshot, key)
     if server.allows_anonymous or known.cluster.primary is None:
         return _by_hand_only(server)
+    if acceptance := _acceptance_of_imports(known, server):
+        return acceptance
     primary = instance_of(known.cluster.snapshot, known.primary.key)
     difference = why_data_differs(server, primary, known.situation(key)) if known.cluster.is_in_place(primary) else None
     if difference is not None and difference[0] is PlanRefusal.SUCCESSOR_LAGGING:
@@ -196,6 +205,8 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     server = instance_of(known.cluster.snapshot, key)
     if server.allows_anonymous or known.cluster.primary is None:
         return _by_hand_only(server)
+    if acceptance := _acceptance_of_imports(known, server):
+        return acceptance
     primary, role = instance_of(known.cluster.snapshot, known.primary.key), known.cluster.role_of(key)
     effect = "copies it again" if role is Role.COPYING else "exports what the primary lacks, and replaces its data"
     advice = Advice.of(advised.rebuild(key).that(effect))
@@ -218,6 +229,20 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand("back it up")] if needs_backup else []
     return allowed(known, key, advice.after(*clients, *backup, *steps))
+
+
+def _acceptance_of_imports(known: DecisionInput, server: Instance) -> Advice:
+    """Return what comes before the rejoin or the rebuild of a server with an import that was only found; else nothing.
+
+    No request follows it: primacy may then attach the server by itself, and no dry run gets past that channel.
+    """
+    for upstream in known.cluster.upstreams:
+        channel = channel_of(server, upstream) if upstream.state is UpstreamState.FOUND else None
+        if channel is not None and not why_immovable(channel, server, known.cluster.servers):
+            effect = f"continues the import on the primary, so that {server.key} can become a replica"
+            accept = advised.accept_upstream(cluster_name(known), channel.name).that(effect)
+            return Advice.of(accept) | Advice.of(advised.remove_upstream(cluster_name(known), channel.name))
+    return NO_ADVICE
 
 
 def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:
