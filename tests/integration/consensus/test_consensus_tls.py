@@ -41,7 +41,10 @@ def equip(member: MemberProcess, certificate: Certificate) -> None:
 
 async def accepts_callers(member: MemberProcess) -> None:
     """Wait until a member has caught up with a leader: before that, it accepts only its own certificate."""
-    stream = state_pb2_grpc.StateServiceStub(member.channel).WatchTrust(state_pb2.WatchTrustRequest(), timeout=30)
+    stub = state_pb2_grpc.StateServiceStub(member.channel)
+    stream = stub.WatchTrust(
+        state_pb2.WatchTrustRequest(), timeout=30, wait_for_ready=True
+    )  # It may still be starting.
     async for message in stream:
         if message.current:
             break
