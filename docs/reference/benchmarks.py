@@ -309,8 +309,8 @@ def _fleet(lines: Sequence[Line], before: str) -> Iterable[str]:
 
     yield "## Large fleets"
     yield (
-        "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. One cluster is"
-        " real, and its primary is killed once. A cluster is protected only after its primary is published, and a"
+        "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. Two clusters"
+        " are real, and lose their primaries. A cluster is protected only after its primary is published, and a"
         " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures"
         " another size."
     )
