@@ -258,11 +258,11 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                 yield _declined(server, str(search))
                 return
             yield pb.RewindResponse(search=_search_to_proto(search))
-            found = await in_time(anext(requests))
-            if found.error or not found.gtid_set:
-                yield _declined(server, found.error or "the primary has all its transactions")
+            tail = await in_time(anext(requests))
+            if tail.error or not tail.gtid_set:
+                yield _declined(server, tail.error or "the primary has all its transactions")
                 return
-            start = self._starts[server] = _Start(found.gtid_set, found.clock_ns - boottime_ns())
+            start = self._starts[server] = _Start(tail.gtid_set, tail.clock_ns - boottime_ns())
             result = pb.RewindRequest(error="its server has not waited")
             try:
                 response = await in_time(self._order_or_refusal(server, start))

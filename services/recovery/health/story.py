@@ -223,8 +223,8 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     leading = _evidence(cause)
     if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
         leading = _Problem([Sentence.PRIMARY_DOWN(server=facts.name_and_site(primary))], cause)
-    told = (health.primary, cause.instance)
-    down = [other for other in causes if other.instance not in told and _is_about_down(other, facts)]
+    already_named = (health.primary, cause.instance)
+    down = [other for other in causes if other.instance not in already_named and _is_about_down(other, facts)]
     why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
         return _Present(writes, now, [*why, *running], running)

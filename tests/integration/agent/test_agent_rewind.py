@@ -79,8 +79,8 @@ class World:
             ended = (recovery for recovery in await self.suite.node(1).recoveries() if recovery.HasField("end_time"))
             return [recovery for recovery in ended if (recovery.kind, recovery.instance) == (kind, server.endpoint)]
 
-        found = await eventually(recoveries, within=60, retry_on=grpc.aio.AioRpcError, message=self.logs)
-        return min(found, key=lambda recovery: recovery.start_time.ToNanoseconds())
+        matching = await eventually(recoveries, within=60, retry_on=grpc.aio.AioRpcError, message=self.logs)
+        return min(matching, key=lambda recovery: recovery.start_time.ToNanoseconds())
 
     @contextlib.asynccontextmanager
     async def waiting(self, primary: LabInstance, statements: Sequence[str]) -> AsyncIterator[None]:
