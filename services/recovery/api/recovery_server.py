@@ -122,7 +122,9 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         self._forget_router = forget_router
 
     async def Advise(self, request: health_pb2.AdviseRequest, context: Any) -> health_pb2.AdviseResponse:
-        advice = await self._monitor.advise(convert_requests.problems_from_request(request))
+        problems = convert_requests.problems_from_request(request)
+        await self._monitor.refresh()
+        advice = await self._monitor.advise(problems)
         return health_pb2.AdviseResponse(advice=map(advice_to_proto, advice))
 
     async def ForgetRouter(

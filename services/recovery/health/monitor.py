@@ -48,7 +48,7 @@ from services.recovery.messages.convert import (
     roles_to_proto,
     standby_to_proto,
 )
-from services.shared.advice.advice import Advice
+from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
@@ -181,15 +181,20 @@ class HealthMonitor:
         return [pb.LagSample(begin_time=time_to_proto(begin), lag=duration_to_proto(lag)) for begin, lag in samples]
 
     async def advise(self, problems: Sequence[tuple[str, Problem]]) -> list[Advice]:
-        """Return the advice for problems, each with the ID of its cluster; empty = that of its server."""
+        """Return the advice for problems, each with the ID of its cluster; empty = that of its server.
+
+        While nothing can be rehearsed, the advice is the work by hand that analysis knows of, or else to wait.
+        """
         advice = []
         for named, problem in problems:
             server = self._state.snapshot.at(problem.server)
             cluster_id = named or (server.cluster_id if server is not None else "")
-            if cluster_id in self.clusters and not self._state.is_failing_over(self._now()):
-                advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
+            if cluster_id not in self.clusters:
+                advice.append(problem.manual or Advice.of(WaitUntil("primacy has read its cluster")))
+            elif self._state.is_failing_over(self._now()):
+                advice.append(problem.manual or Advice.of(WaitUntil("the recovery that has just begun has ended")))
             else:
-                advice.append(problem.manual)
+                advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
             await asyncio.sleep(0)
         return advice
 

@@ -17,6 +17,7 @@ from primacy.recovery.v1 import node_report_pb2
 from lab.nodes.registry_items import policy_item
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
+from services.recovery.core.cluster.advice import Problem
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.health.accounts import ReplicationUser, account_problems
@@ -25,6 +26,7 @@ from services.recovery.health.group import GroupView, why_blind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.readiness import login_failed
 from services.recovery.health.verdict import OF_ANALYSIS
+from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
@@ -135,6 +137,11 @@ def test_budget_is_spent_by_the_cost_of_work() -> None:
     with budget.charged():
         assert budget.exceeds()
     assert not budget.exceeds()
+
+
+async def test_problem_of_a_cluster_that_was_not_assessed_yet_has_advice() -> None:
+    advice = await Scene().monitor.advise([(CLUSTER, Problem("transactions-lost", P))])
+    assert advice == [Advice.of(WaitUntil("primacy has read its cluster"))]
 
 
 async def test_lost_data_centre_is_critical() -> None:
