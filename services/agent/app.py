@@ -129,8 +129,10 @@ class Agent:
                 if is_current:
                     self._servers[port].set_port_rule(assignment.gate, self._nodes)
                     self._servers[port].drain(assignment.drain_ms)
-        if is_current and response.nodes and tuple(response.nodes) != facts.nodes:
-            facts.nodes = tuple(response.nodes)
+        # An agent may know only a follower, which must lead it to the leader. Only the leader removes a node.
+        nodes = {*response.nodes} if is_current and response.nodes else {*response.nodes, *facts.nodes}
+        if nodes != {*facts.nodes}:
+            facts.nodes = tuple(sorted(nodes))
             self._follow_nodes()
         self._memory.save()
         if response.certificate:

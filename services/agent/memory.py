@@ -24,7 +24,7 @@ class Facts(msgspec.Struct):
 
     Attributes:
         fencing_token: The highest one that a node has sent.
-        nodes: The recovery services, according to the last leader.
+        nodes: The recovery services that the last leader has named, and any that followers have named since.
         epochs: The highest epoch of each cluster, by its UUID.
         processes: The last process at each port.
     """

@@ -67,7 +67,7 @@ class AgentSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     """The content of `agent.toml`.
 
     Attributes:
-        nodes: `HOST` or `HOST:PORT` of each node. The leader adds those that join later.
+        nodes: `HOST` or `HOST:PORT` of at least one node, which names the others.
         allow_plaintext: Connect to the nodes without TLS: for test environments only. A rescue still uses TLS.
     """
 

@@ -336,8 +336,9 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         response = pb.ConnectResponse(
             fencing_token=token or 0, expire_ns=stream.expire_ns, assignments=dict(self._assignments(stream))
         )
-        if token is not None:
+        if token is not None or self._node().state.leadership.leader:  # A node without a leader may have been removed.
             response.nodes.extend(self._nodes())
+        if token is not None:
             response.certificate = self._renewal(stream)
         return response
 

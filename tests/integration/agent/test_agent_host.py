@@ -40,6 +40,7 @@ class Node(agent_pb2_grpc.AgentServiceServicer):
         self.server = server
         self.report = AgentReport()
         self.stream_count = 0
+        self.members: list[str] = []
         self._context: Any = None
         self._results = asyncio.Queue[pb.AgentResult]()
         self._writing = asyncio.Lock()
@@ -57,7 +58,7 @@ class Node(agent_pb2_grpc.AgentServiceServicer):
             if request.HasField("result"):
                 self._results.put_nowait(request.result)
             async with self._writing:
-                await context.write(pb.ConnectResponse())
+                await context.write(pb.ConnectResponse(nodes=self.members))
 
     async def ask(self, token: int = 5, valid_s: float = 5, **kind: Any) -> pb.AgentResult:
         action = pb.AgentAction(**{"port": self.server.port, **kind})
@@ -117,6 +118,18 @@ async def test_only_a_current_request_for_that_very_process_kills_it(lab: Lab, t
 
         assert "was killed" in (await node.ask(7, **node.kill_action())).outcome
         await eventually(lambda: not server.running, within=10)
+
+
+async def test_a_follower_leads_the_agent_to_the_other_nodes(lab: Lab, tmp_path: Path) -> None:
+    async with scripted(lab, tmp_path) as (follower, agent):
+        leader, server = Node(follower.server), grpc.aio.server()
+        agent_pb2_grpc.add_AgentServiceServicer_to_server(leader, server)
+        follower.members = [f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"]
+        await server.start()
+        try:
+            await eventually(lambda: leader.report.running, within=30, message=lambda: agent.log)
+        finally:
+            await server.stop(None)
 
 
 async def test_a_blocked_port_admits_only_nodes_and_opens_by_itself_after_the_death_of_the_agent(
