@@ -1,4 +1,4 @@
-"""Serves the metrics of a process to Prometheus over HTTP, and sends them to a collector and to Graphite.
+"""Serves the metrics of a process to Prometheus over HTTP, and sends them to a collector or to Graphite.
 
 The listener runs in the event loop of the service, so callbacks of instruments need no locks. It serves only
 `GET /metrics`, which contains names and numbers, never a secret. Metrics that are sent are collected in the event
@@ -31,22 +31,14 @@ _FRESH_S: Final = 0.2
 class Metrics:
     """The instruments of one process, and the HTTP listener for them."""
 
-    def __init__(
-        self,
-        exporter: MetricExporter | None = None,
-        graphite: Graphite | None = None,
-        *,
-        service: str = "",
-        node: str = "",
-    ) -> None:
+    def __init__(self, receiver: MetricExporter | Graphite | None = None, *, service: str = "", node: str = "") -> None:
         """Create the registry, with the metrics of the process itself (memory, files, CPU)."""
-        self._exporter = exporter
-        self._graphite = graphite
-        self._gathered = None if exporter is None else InMemoryMetricReader()
+        self._receiver = receiver
+        self._gathered = InMemoryMetricReader()
         self._registry = CollectorRegistry()
         ProcessCollector(namespace=f"primacy_{service}" if service else "", registry=self._registry)
         reader = PrometheusMetricReader(disable_target_info=True, scope_info_enabled=False, registry=self._registry)
-        readers = [reader] if self._gathered is None else [reader, self._gathered]
+        readers = [reader, self._gathered] if isinstance(receiver, MetricExporter) else [reader]
         self._provider = MeterProvider(metric_readers=readers, resource=resource_of(service, node))
         self._server: asyncio.Server | None = None
         self._told, self._told_until_s = b"", 0.0
@@ -55,7 +47,7 @@ class Metrics:
     def of(cls, settings: ServiceSettings, service: str) -> Self:
         """Return the metrics of a service, for the receiver in its settings."""
         if carbon := parse_graphite_url(name := settings.metrics_exporter):
-            return cls(graphite=Graphite(*carbon, settings.node), service=service, node=settings.node)
+            return cls(Graphite(*carbon, settings.node), service=service, node=settings.node)
         return cls(load_exporter(METRICS_EXPORTERS, name) if name else None, service=service, node=settings.node)
 
     def meter(self, service: str) -> Meter:
@@ -85,18 +77,17 @@ class Metrics:
 
         A failure is logged, and the next attempt sends all metrics again.
         """
-        while self._exporter is not None or self._graphite is not None:
+        while self._receiver is not None:
             await asyncio.sleep(every_s)
-            data = None if self._gathered is None else self._gathered.get_metrics_data()
-            if self._exporter is not None and data is not None:
-                await asyncio.to_thread(self._exporter.export, data, every_s * 1e3)
-            if self._graphite is not None:
-                await asyncio.to_thread(self._graphite.send, list(self._registry.collect()))
+            if isinstance(self._receiver, Graphite):
+                await asyncio.to_thread(self._receiver.send, list(self._registry.collect()))
+            elif (data := self._gathered.get_metrics_data()) is not None:
+                await asyncio.to_thread(self._receiver.export, data, every_s * 1e3)
 
     def close(self) -> None:
         """Stop serving."""
-        if self._exporter is not None:
-            self._exporter.shutdown()
+        if isinstance(self._receiver, MetricExporter):
+            self._receiver.shutdown()
         if self._server is not None:
             self._server.close()
 

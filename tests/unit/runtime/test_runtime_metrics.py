@@ -108,7 +108,7 @@ async def test_unreachable_graphite_is_logged_once_and_tried_again(caplog: pytes
 
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        metrics = Metrics(graphite=Graphite(f"127.0.0.1:{closed.getsockname()[1]}", "primacy", "a"))
+        metrics = Metrics(Graphite(f"127.0.0.1:{closed.getsockname()[1]}", "primacy", "a"))
         metrics.meter("test").create_observable_gauge("primacy_test_lag", callbacks=[observe])
         pushing = asyncio.create_task(metrics.push(0.01))
         await eventually(lambda: len(readers) > 3, within=20)
