@@ -56,7 +56,7 @@ NO_BLOCK: Final = timedelta()
 
 
 _HOUSEKEEPING_S: Final = 3.0
-"""Longest wait of a request for short automatic work, such as a reconciliation, a fence or a rejoin."""
+"""Longest wait of a request for short automatic work, such as a fence, or for the close of an ended recovery."""
 _SHORT_REST_S: Final = 0.2
 """Pause on a cluster after its recovery was refused or lost its lease."""
 _LONG_REST_S: Final = 5.0
@@ -194,7 +194,7 @@ class Recoveries:
             await self._end_attachment(recovery)
         with suppress(TimeoutError):  # The caller could not have known about such work, so it is no reason to refuse.
             async with asyncio.timeout(_HOUSEKEEPING_S):
-                while recovery.cluster_id in self._housekeeping:
+                while self._ends_soon(recovery.cluster_id):
                     await asyncio.wait([self._working[recovery.cluster_id]])
         try:
             if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
@@ -212,6 +212,11 @@ class Recoveries:
         except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
+
+    def _ends_soon(self, cluster_id: str) -> bool:
+        """Return whether the work on a cluster is housekeeping, or a recovery that clients already see as ended."""
+        ended = (runner.recovery.cluster_id for runner in self._running.values() if runner.recovery.end_time)
+        return cluster_id in self._housekeeping or cluster_id in ended
 
     async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
         """Publish a server that an operator has promoted, with a record in the journal that states the loss.

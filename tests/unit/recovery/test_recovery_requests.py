@@ -12,6 +12,7 @@ import pytest
 from lab.eventually import eventually
 from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, RecoveryUnknown, TooLateToCancel
 from services.recovery.core.model.finding import ConsensusLeader
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
@@ -19,6 +20,7 @@ from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, dead_primary, running
+from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica
 
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
@@ -46,6 +48,20 @@ async def test_switchover_is_asked_for_by_the_alias_of_a_cluster() -> None:
         again, plan = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, TO_A, REQUEST, "ada")
         assert (again.recovery_id, plan) == (REQUEST, None)
         assert len(node.consensus.records) == 1
+
+
+async def test_request_waits_for_the_close_of_a_recovery_that_has_ended() -> None:
+    companion = FakeCompanion()
+    before, after = hook(HookPoint.PRE_GRACEFUL_TAKEOVER, "allows"), hook(HookPoint.POST_UNSUCCESSFUL_FAILOVER, "note")
+    companion.failing[before.subject], companion.hanging = 1, {after.subject}
+    async with running(Node(healthy(), side_effect_handlers=side_effect_handlers(companion, before, after))) as node:
+        failed = await switch_over(node)
+        await eventually(lambda: after.subject in companion.subjects, within=5)
+        record = node.consensus.records[failed.recovery_id]
+        assert (record.recovery.state, record.open) == (RecoveryState.FAILED, True)
+
+        asyncio.get_running_loop().call_later(0.1, companion.hanging.clear)
+        assert (await switch_over(node, request_id=REQUEST)).recovery_id == REQUEST
 
 
 async def test_request_that_cannot_be_met_is_refused_before_anything_begins() -> None:
