@@ -109,6 +109,29 @@ async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reco
         assert not acknowledged(applications)
 
 
+@pytest.mark.mariadb
+@pytest.mark.parametrize("commit_count", [0, 1])
+async def test_lock_out_before_a_kill_is_sent_only_if_no_commit_waits(commit_count: int) -> None:
+    async with semi_synchronous("p", Flavor.MARIADB) as world:
+        p = world.fleet.primary
+        primary = known(world, p)
+        commits = asyncio.gather(
+            *(p.execute(f"INSERT INTO app.writes (id) VALUES ({row})", timeout_s=60) for row in range(commit_count)),
+            return_exceptions=True,
+        )
+        if commit_count:  # A short wait is an ordinary commit.
+            waiting = "SELECT 1 FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi%' AND TIME >= 2"
+            await eventually(partial(p.query, waiting), within=20)
+
+        step = replace(lock_out_step(primary), kind=StepKind.KILL)
+        answer = await world.executor.await_answer(primary, 7, lambda: (step, FakeLease(7).guard()))
+
+        assert answer.reading.last_check_valid
+        assert await p.variable("tx_read_only") == ("OFF" if commit_count else "ON")
+        p.kill()
+        assert all(await commits), "no waiting commit is acknowledged"
+
+
 @pytest.mark.mysql
 async def test_fence_that_cannot_kill_a_writer_leaves_its_commit_waiting() -> None:
     async with semi_synchronous("p", Flavor.MYSQL) as world:

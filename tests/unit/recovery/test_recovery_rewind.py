@@ -6,12 +6,14 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
 
+import grpc
 import pytest
+from primacy.recovery.v1 import export_pb2_grpc
 from primacy.recovery.v1.export_pb2 import ExportErrantRequest
 
-from services.recovery.api.export_server import ExportServicer
+from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
+from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS
 from services.recovery.controller import with_agents
 from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.state import NodeState
@@ -30,19 +32,19 @@ from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.agents import AgentFailed, AgentRefused
 from services.recovery.core.steps.fence import lock_out_step
 from services.recovery.core.steps.rewind import CheckRowsCommand
-from services.recovery.execute.executor import StepExecutor
-from services.recovery.execute.settings import ExecutorSettings
-from services.recovery.export.errors import ExportFailed
-from services.recovery.ports import Agents
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.registry.policy import Policy
+from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.grpc_server import GrpcServer
+from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.status import parse_error
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
-from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import MariadbGtidState, ServerSettings, WaitCause
+from services.shared.topology.server import MariadbGtidState, ServerSettings
 from services.shared.topology.snapshot import TopologySnapshot
+from tests.support.recovery.agents import FailingAgents
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.fleet import FakeFleet
@@ -65,6 +67,7 @@ from tests.support.recovery.topologies import (
     uuid,
 )
 
+SILENCE = AgentFailed("it does not respond")
 WAITS = replace(SEMI_SYNC, wait_point="AFTER_SYNC")
 FLUSHES = ServerSettings(sync_binlog=1, flush_log_at_commit=1)
 BOUND = AcknowledgedTransactions(
@@ -180,36 +183,32 @@ def test_a_server_is_killed_only_if_a_rewind_can_follow(facts: dict[str, Any], i
 
 
 @pytest.mark.parametrize(
-    ("asks_for_rewinds", "acknowledged", "cause", "is_locked_out"),
+    ("has_drop_in", "acknowledged", "kind"),
     [
-        (True, MARIADB["acknowledged"], WaitCause.SEMI_SYNC, False),
-        (True, MARIADB["acknowledged"], None, True),
-        (True, None, WaitCause.SEMI_SYNC, True),
-        (False, MARIADB["acknowledged"], WaitCause.SEMI_SYNC, True),
+        (True, MARIADB["acknowledged"], StepKind.KILL),
+        (True, None, StepKind.LOCK_OUT),
+        (False, MARIADB["acknowledged"], StepKind.LOCK_OUT),
     ],
 )
 def test_the_lock_out_spares_only_waiting_commits_that_a_rewind_can_cut(
-    asks_for_rewinds: bool, acknowledged: AcknowledgedTransactions | None, cause: WaitCause | None, is_locked_out: bool
+    has_drop_in: bool, acknowledged: AcknowledgedTransactions | None, kind: StepKind
 ) -> None:
-    old, agents, session = MARIADB["old"], Mock(Agents), Mock()
-    agents.asks_for_rewinds.return_value = asks_for_rewinds
-    session.wait_cause.return_value, session.read_server.return_value = cause, old
+    old = MARIADB["old"]
     state = state_of(after_failover(old, MARIADB["new"], MARIADB["other"], acknowledged=acknowledged))
     node = recovery_node(state, FakeLease(7), FakeConsensus(), FakeExecutor(FakeFleet()))
-    watcher = DeposedWatcher(replace(node, agents=agents), lambda _: None)
-    executor = StepExecutor(ExecutorSettings(ConnectionSettings("primacy", "")), Mock())
+    watcher = DeposedWatcher(replace(node, agents=FailingAgents(SILENCE, has_drop_in)), lambda _: None)
 
-    executor._await_answer(session, old, lambda: watcher._lock_out(CLUSTER, old))
+    planned = watcher._lock_out(CLUSTER, old)
 
-    sent = tuple(call.args[0] for call in session.send_at_once.call_args_list)
-    assert sent == (lock_out_step(old).operations if is_locked_out else ())
+    assert planned is not None
+    assert planned[0] == replace(lock_out_step(old), kind=kind)
 
 
-@pytest.mark.parametrize(("failure", "is_repeated"), [(AgentFailed("silent"), True), (AgentRefused("no file"), False)])
+@pytest.mark.parametrize(("failure", "is_repeated"), [(SILENCE, True), (AgentRefused("no file"), False)])
 async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_it(
     failure: AgentFailed, is_repeated: bool
 ) -> None:
-    old, agents = MARIADB["old"], Mock(Agents, read_tail=AsyncMock(side_effect=failure))
+    old, agents = MARIADB["old"], FailingAgents(failure)
     cluster = after_failover(old, MARIADB["new"], MARIADB["other"], rewound="0-1-101")
     run = fence_in(cluster, loss=Loss(LossState.PROVEN_NONE))
     procedure = check_rows(run)
@@ -242,8 +241,19 @@ def test_a_member_with_an_unchecked_rewind_is_no_donor(rewound: str, donor: Inst
 async def test_a_failed_export_names_the_saved_tail(tmp_path: Path, rewound: str) -> None:
     old = replace(OLD, key=InstanceKey("127.0.0.1", 1))  # No server listens there.
     state = state_of(after_failover(old, rewound=rewound, rewind_id="r-1"))
-    servicer = ExportServicer(state, Mock(Agents), ConnectionSettings("primacy", ""), tmp_path)
-    with pytest.raises(ExportFailed) as failure:
-        async for _ in servicer.ExportErrant(ExportErrantRequest(instance=key_to_proto(old.key)), Mock()):
-            pass
-    assert ("`primacy server errant export 127.0.0.1:1 --saved rewound-r-1`" in str(failure.value)) is bool(rewound)
+    servicer = ExportServicer(state, FailingAgents(SILENCE), ConnectionSettings("primacy", ""), tmp_path)
+    server = GrpcServer(ServiceSettings(), ERROR_DOMAIN, ERRORS, [EXPORT_SERVICE_NAME])
+    export_pb2_grpc.add_ExportServiceServicer_to_server(servicer, server.grpc)
+    port = server.listen("127.0.0.1:0")
+    await server.start()
+    try:
+        async with open_channel(f"127.0.0.1:{port}") as channel:
+            call = export_pb2_grpc.ExportServiceStub(channel).ExportErrant(ExportErrantRequest(instance=str(old.key)))
+            with pytest.raises(grpc.aio.AioRpcError) as failure:
+                _ = [message async for message in call]
+    finally:
+        await server.grpc.stop(None)
+
+    refusal = parse_error(failure.value)
+    assert refusal.reason == "EXPORT_FAILED"
+    assert ("`primacy server errant export 127.0.0.1:1 --saved rewound-r-1`" in refusal.message) is bool(rewound)

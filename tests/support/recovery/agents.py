@@ -1,0 +1,56 @@
+"""The agents of database hosts as a fake."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+
+from primacy.recovery.v1.health_pb2 import AgentReport
+
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.servers.agents import AgentFailed, LogOffer
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True)
+class FailingAgents:
+    """Each server has a connected agent, whose actions all end with `failure`.
+
+    Attributes:
+        has_drop_in: The start of each server asks for a rewind.
+    """
+
+    failure: AgentFailed
+    has_drop_in: bool = False
+
+    def reports(self) -> Mapping[InstanceKey, AgentReport]:
+        return {}
+
+    def watches(self, server: InstanceKey) -> bool:
+        return True
+
+    def asks_for_rewinds(self, server: InstanceKey) -> bool:
+        return self.has_drop_in
+
+    def tails(self) -> Mapping[InstanceKey, str]:
+        return {}
+
+    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> tuple[str, bool]:
+        raise self.failure
+
+    async def unblock_port(self, server: InstanceKey, guard: LeaseGuard) -> None:
+        raise self.failure
+
+    async def serve_log(
+        self, server: InstanceKey, replica: Instance, start: BinlogPosition, timeout: timedelta, guard: LeaseGuard
+    ) -> LogOffer:
+        raise self.failure
+
+    async def rewind(self, server: InstanceKey, recovery_id: str, gtid_set: str, guard: LeaseGuard) -> str:
+        raise self.failure
+
+    async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
+        raise self.failure
