@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable
 from dataclasses import asdict
 from typing import Any
@@ -107,25 +108,29 @@ async def test_instances_come_in_pages(tool: Tool, staging: Staging) -> None:
     assert endpoints == sorted((staging.primary, *staging.replicas), key=InstanceKey.parse)
 
 
-async def test_a_watch_of_the_topology_begins_with_a_snapshot_and_shows_life(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.leader.discovery, f"{DISCOVERY}/WatchTopology", {}, within_s=8)
-    assert answer.code == "deadline_exceeded"
-    first, *others = answer.messages
+async def test_watches_begin_with_a_snapshot_and_show_life(tool: Tool, staging: Staging) -> None:
+    watches = {
+        f"{DISCOVERY}/WatchTopology": staging.leader.discovery,
+        f"{ANALYSIS}/WatchFindings": staging.leader.analysis,
+        f"{PRIMARIES}/WatchPrimaries": staging.followers[0].consensus,
+    }
+    calls = (tool.call(endpoint, method, {}, within_s=10) for method, endpoint in watches.items())
+    topology, findings, directory = answers = await asyncio.gather(*calls)
+    assert [answer.code for answer in answers] == ["deadline_exceeded"] * len(watches)
+    assert all(len(answer.messages) >= 2 for answer in answers)
+
+    first, *others = topology.messages
     assert len(first["snapshot"]["instances"]) == 3
-    assert others
     assert all("progress" in message or "delta" in message for message in others)
-    revisions = [int(message["revision"]) for message in answer.messages]
+    revisions = [int(message["revision"]) for message in topology.messages]
     assert revisions == sorted(revisions)
 
-
-async def test_a_watch_of_findings_of_a_healthy_topology_is_quiet(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.leader.analysis, f"{ANALYSIS}/WatchFindings", {}, within_s=8)
-    assert answer.code == "deadline_exceeded"
-    first, *others = answer.messages
+    first, *others = findings.messages  # A healthy topology has none.
     assert "changed" not in first
     assert "progress" not in first
-    assert others
     assert all(message["progress"] is True for message in others)
+
+    assert staging.primary in [primary["endpoint"] for primary in directory.messages[0]["changed"]]
 
 
 async def test_explain_shows_the_rules_of_a_healthy_primary(tool: Tool, staging: Staging) -> None:
@@ -165,13 +170,6 @@ async def test_every_node_knows_the_primary_and_its_epoch(tool: Tool, staging: S
         (message,) = (await tool.call(node.consensus, f"{PRIMARIES}/ListPrimaries", {})).messages
         (primary,) = message["primaries"]
         assert (primary["endpoint"], primary["epoch"]) == (staging.primary, "1")
-
-
-async def test_a_watch_of_the_directory_begins_with_all_primaries_and_shows_life(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.followers[0].consensus, f"{PRIMARIES}/WatchPrimaries", {}, within_s=8)
-    assert answer.code == "deadline_exceeded"
-    assert staging.primary in [each["endpoint"] for each in answer.messages[0]["changed"]]
-    assert len(answer.messages) >= 2
 
 
 async def test_one_member_is_known_as_the_leader_to_all(tool: Tool, staging: Staging) -> None:

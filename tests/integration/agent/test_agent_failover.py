@@ -117,7 +117,11 @@ async def channel_count(server: LabInstance) -> int:
 
 
 @pytest.mark.parametrize(
-    "flavor", [pytest.param(flavor.values[0], marks=[*flavor.marks, pytest.mark.quick]) for flavor in FLAVORS]
+    "flavor",
+    [
+        pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql),
+        pytest.param(Flavor.MARIADB, marks=[pytest.mark.mariadb, pytest.mark.quick]),
+    ],
 )
 async def test_the_candidate_gets_what_only_the_files_of_the_dead_primary_have(
     lab: Lab, tmp_path: Path, flavor: Flavor
