@@ -10,6 +10,7 @@ import ssl
 import time
 from collections.abc import Collection, Sequence
 from concurrent.futures import Executor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +34,10 @@ _START_TIMEOUT_S: Final = 60.0
 _SHUTDOWN_TIMEOUT_S: Final = 30.0
 _KILL_TIMEOUT_S: Final = 10.0
 _POLL_S: Final = 0.01
+_READS: Final = ("SELECT", "SHOW", "CHECKSUM")
+_READ_ATTEMPTS: Final = 5
+"""A fence kills sessions until it finds none."""
+_SESSION_KILLED: Final = frozenset({1317, 1927, 2006, 2013})
 
 
 class LabInstance:
@@ -249,7 +254,8 @@ class LabInstance:
     ) -> list[dict[str, Any]]:
         """Run one statement on its own direct connection; return its rows, none for a statement without.
 
-        A statement in the words of today's MySQL does on an older one as well; see `wording`.
+        A statement in the words of today's MySQL does on an older one as well; see `wording`. A read is repeated if its
+        session is killed: a suite may fence or rejoin the server at any moment.
 
         Args:
             account: Who asks, root by default.
@@ -258,8 +264,16 @@ class LabInstance:
         Raises:
             pymysql.err.MySQLError: As the server or the network has it; a hung server ends in `OperationalError`.
         """
-        loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._executor, self._query, sql, parameters, account, timeout_s)
+        run = partial(
+            asyncio.get_running_loop().run_in_executor, self._executor, self._query, sql, parameters, account, timeout_s
+        )
+        for _ in range(_READ_ATTEMPTS - 1 if sql.startswith(_READS) else 0):
+            try:
+                return await run()
+            except pymysql.err.OperationalError as error:
+                if error.args[0] not in _SESSION_KILLED or isinstance(error.__context__, TimeoutError):
+                    raise
+        return await run()
 
     async def execute(self, *statements: str, account: Account | None = None, timeout_s: float = 5.0) -> None:
         """Run statements in order on one connection, without their rows; arguments and errors as of `query`."""
@@ -322,7 +336,7 @@ class LabInstance:
             await asyncio.sleep(_POLL_S)
 
     async def _answers(self, deadline: float) -> bool:
-        """Ask it who it is; a suite that fences a returned primary may kill this very session: no answer yet."""
+        """Return whether it responds, and note its UUID."""
         if not _accepts(self.host, self.listen_port):
             return False
         asked = "@@server_uuid" if self.flavor is Flavor.MYSQL else "''"

@@ -77,7 +77,7 @@ async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
     await fleet.caught_up()
     await suite.settled(fleet)
     await operator.run("cluster name set {p} shop")
-    await operator.await_roles("{p}", {server.name: "replica" for server in fleet} | {"p": "primary"})
+    await operator.await_roles("shop", {server.name: "replica" for server in fleet} | {"p": "primary"})
 
     async def has_distinct_start_times() -> bool:
         """A process is identified by the second of its start, and MariaDB can restart within that second."""

@@ -59,6 +59,23 @@ async def ended_recovery(suite: Suite, failed: LabInstance, *, within: float = 4
     return found
 
 
+async def fence_of(suite: Suite, former: LabInstance, *, within: float = 40.0) -> recovery_pb2.Recovery:
+    """Wait for the end of the recovery that fences a former primary on its return; return it.
+
+    If discovery first reads the server after its lock-out, the fence is the first step of a rejoin.
+    """
+    kinds = (recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, recovery_pb2.RECOVERY_KIND_REJOIN)
+
+    async def ended() -> list[recovery_pb2.Recovery]:
+        own = (recovery for recovery in await suite.running[0].recoveries() if recovery.instance == former.endpoint)
+        return [recovery for recovery in own if recovery.kind in kinds and recovery.HasField("end_time")]
+
+    first = (await eventually(ended, within=within, retry_on=grpc.aio.AioRpcError, message=suite.logs))[-1]
+    fence = first.steps[0]
+    assert (fence.kind, fence.state) == (recovery_pb2.STEP_KIND_FENCE, recovery_pb2.Step.STATE_DONE), first
+    return first
+
+
 async def assert_failed_over(suite: Suite, fleet: Fleet, failed: LabInstance) -> LabInstance:
     """Check that one of the others took over, that it alone is writable, and that the rest follows it; return it.
 

@@ -188,19 +188,25 @@ class SuiteNode:
         for process in self.processes.values():
             process.signal(number)
 
+    def _waiting_for(self, service: Service) -> dict[str, Any]:
+        """Return the options of a call that waits for a service whose process runs, but may not listen yet."""
+        is_running = service in self.processes and self.processes[service].running
+        return {"timeout": _CALL_TIMEOUT_S, "wait_for_ready": is_running}
+
     async def status(self) -> consensus_pb2.GetStatusResponse:
         """Return its member's view of the group."""
-        return await self.group.GetStatus(consensus_pb2.GetStatusRequest(), timeout=_CALL_TIMEOUT_S)
+        return await self.group.GetStatus(consensus_pb2.GetStatusRequest(), **self._waiting_for(Service.CONSENSUS))
 
     async def instances(self) -> dict[str, topology_pb2.Instance]:
         """Return what it knows of every instance, by `host:port`."""
-        answer = await self.discovery.GetTopology(discovery_pb2.GetTopologyRequest(), timeout=_CALL_TIMEOUT_S)
+        request = discovery_pb2.GetTopologyRequest()
+        answer = await self.discovery.GetTopology(request, **self._waiting_for(Service.DISCOVERY))
         return {each.endpoint: each for each in answer.snapshot.instances}
 
     async def findings(self) -> list[analysis_pb2.Finding]:
         """Return its findings."""
         request = analysis_pb2.ListFindingsRequest(view=analysis_pb2.FINDING_VIEW_FULL)
-        answer = await self.analysis.ListFindings(request, timeout=_CALL_TIMEOUT_S)
+        answer = await self.analysis.ListFindings(request, **self._waiting_for(Service.ANALYSIS))
         return list(answer.findings)
 
     async def conditions(self) -> dict[str, list[analysis_pb2.Condition]]:
@@ -212,26 +218,27 @@ class SuiteNode:
         call.cancel()
         return {cluster.cluster_id: list(cluster.conditions) for cluster in first.clusters}
 
-    async def health(self) -> health_pb2.GetHealthResponse:
-        """Return its verdict."""
+    async def health(self, cluster: str = "") -> health_pb2.GetHealthResponse:
+        """Return its verdict on all clusters, or on the one with this name or member."""
         stub = health_pb2_grpc.HealthServiceStub(self.channel(Service.RECOVERY))
-        return await stub.GetHealth(health_pb2.GetHealthRequest(), timeout=_CALL_TIMEOUT_S)
+        return await stub.GetHealth(health_pb2.GetHealthRequest(cluster=cluster), **self._waiting_for(Service.RECOVERY))
 
     async def audit_records(self) -> list[audit_pb2.AuditRecord]:
         """Return who changed what, the newest last."""
         stub = audit_pb2_grpc.AuditServiceStub(self.channel(Service.CONSENSUS))
         request = audit_pb2.ListAuditRecordsRequest()
-        return list((await stub.ListAuditRecords(request, timeout=_CALL_TIMEOUT_S)).records)[::-1]
+        return list((await stub.ListAuditRecords(request, **self._waiting_for(Service.CONSENSUS))).records)[::-1]
 
     async def recoveries(self) -> list[recovery_pb2.Recovery]:
         """Return the recoveries it knows, newest first."""
         request = recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL)
-        answer = await self.recovery.ListRecoveries(request, timeout=_CALL_TIMEOUT_S)
+        answer = await self.recovery.ListRecoveries(request, **self._waiting_for(Service.RECOVERY))
         return list(answer.recoveries)
 
     async def primaries(self) -> dict[str, primary_pb2.Primary]:
         """Return its copy of the directory, by `host:port` of the primary."""
-        answer = await self.primary_service.ListPrimaries(primary_pb2.ListPrimariesRequest(), timeout=_CALL_TIMEOUT_S)
+        request = primary_pb2.ListPrimariesRequest()
+        answer = await self.primary_service.ListPrimaries(request, **self._waiting_for(Service.CONSENSUS))
         return {each.endpoint: each for each in answer.primaries}
 
     async def knows(self, fleet: Fleet, primary: LabInstance | None = None) -> bool:
@@ -347,10 +354,16 @@ class Suite:
         return found
 
     async def settled(self, fleet: Fleet, *, primary: LabInstance | None = None, within: float = 60.0) -> None:
-        """Wait until every running node knows the fleet, and somebody holds the lease `recovery`."""
+        """Wait until every running node knows the fleet, also in its recovery service, and one holds the lease."""
+        endpoint = (primary or fleet.primary).endpoint
+
+        async def knows(node: SuiteNode) -> bool:
+            if not await node.knows(fleet, primary):
+                return False
+            return any(cluster.primary == endpoint for cluster in (await node.health(endpoint)).clusters)
 
         async def all_know() -> bool:
-            known = await asyncio.gather(*(node.knows(fleet, primary) for node in self.running))
+            known = await asyncio.gather(*map(knows, self.running))
             leases = (await self.running[0].status()).leases
             return all(known) and any(lease.name == "recovery" for lease in leases)
 

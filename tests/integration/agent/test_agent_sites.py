@@ -45,7 +45,11 @@ async def test_a_virtual_ip_follows_the_directory_and_a_blocked_port_holds_a_res
         await sites.run_agents(sites.servers)
         first = await sites.primary()
         await all_reach(first)
-        assert f"has {VIRTUAL_IPS[0]}" in (await sites.command("status --full")).out
+
+        async def is_shown() -> bool:  # The agent reports each second.
+            return f"has {VIRTUAL_IPS[0]}" in (await sites.command("status --full")).out
+
+        await eventually(is_shown, within=20)
 
         # It stays without nodes, and through a restart of the agent.
         for node in sites.nodes:

@@ -199,7 +199,7 @@ async def test_without_any_node_a_leader_is_not_waited_for() -> None:
 async def test_watch_goes_on_with_the_next_node_when_one_falls_silent() -> None:
     async with AsyncExitStack() as stack:
         first, second = await fakes(stack, {"WatchPrimaries": [entry("a"), SILENCE]}, {"WatchPrimaries": [entry("b")]})
-        suite = await suite_of(stack, first.node, second.node, timeout_s=0.5)
+        suite = await suite_of(stack, first.node, second.node)
 
         assert await watched(suite) == ["a", "b"]
 

@@ -21,7 +21,7 @@ import pytest
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.replication import has_unapplied, is_replicating
+from lab.replication import has_received_all, has_unapplied, is_replicating
 from lab.small_disk import small_disk
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
@@ -350,7 +350,8 @@ async def test_candidate_whose_disk_is_full_gives_way_to_one_that_received_as_mu
                 many = range(2, 60)  # More than fits into what is left of the last page.
                 await p.execute(*(f"INSERT INTO app.writes (id) VALUES ({number})" for number in many))
                 await eventually(lambda: has(r2, many[-1]), within=10)
-                await eventually(lambda: has_unapplied(r1), within=10)
+                await eventually(lambda: has_received_all(r1, p), within=10)
+                assert await has_unapplied(r1)
                 node_state.know(r1, promotion_rule=PromotionRule.PREFER)
                 p.kill()
                 options = RecoveryOptions(catch_up_timeout=timedelta(seconds=2))

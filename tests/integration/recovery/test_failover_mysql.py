@@ -11,14 +11,14 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Fleet, Lab, LabInstance
+from lab import Lab, LabInstance
 from lab.eventually import eventually
+from lab.nodes.outcome import fence_of
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import has_unapplied
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
-from services.shared.topology.convert import instance_from_proto
 
 
 def endpoint(instance: LabInstance) -> str:
@@ -27,21 +27,6 @@ def endpoint(instance: LabInstance) -> str:
 
 async def is_writable(instance: LabInstance) -> bool:
     return await instance.variable("read_only") in ("OFF", "0")
-
-
-async def is_ready(node: SuiteNode, fleet: Fleet) -> bool:
-    """Return whether a node has read the fleet, and its primary is in the directory."""
-    known = await node.instances()
-    seen = [known.get(instance.endpoint) for instance in fleet]
-    read = all(server and server.reading.last_check_valid and instance_from_proto(server).steady for server in seen)
-    return read and fleet.primary.endpoint in await node.primaries()
-
-
-async def ready(suite: Suite, fleet: Fleet) -> None:
-    async def all_are() -> bool:
-        return all([await is_ready(node, fleet) for node in suite.nodes])
-
-    await eventually(all_are, within=60, retry_on=grpc.aio.AioRpcError, message=suite.logs)
 
 
 async def one_closed(node: SuiteNode) -> pb.Recovery | None:
@@ -54,7 +39,7 @@ async def test_hung_primary_is_replaced_and_fenced_when_it_wakes_up(tmp_path: Pa
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
         async with Suite(fleet, tmp_path, nodes=1) as suite:
-            await ready(suite, fleet)
+            await suite.settled(fleet)
             await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
             fleet["p"].stop()
             recovery = await eventually(lambda: one_closed(suite.node(1)), within=30, message=suite.logs)
@@ -79,7 +64,7 @@ async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_l
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
         async with Suite(fleet, tmp_path, nodes=3) as suite:
-            await ready(suite, fleet)
+            await suite.settled(fleet)
 
             async def planned() -> bool:  # Recovery hears of the fleet a moment after discovery has read it.
                 plan = await suite.node(1).recovery.Plan(pb.PlanRequest(instance=endpoint(fleet["p"])), timeout=10)
@@ -92,19 +77,22 @@ async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_l
             recovery = await eventually(lambda: one_closed(suite.node(1)), within=20, message=suite.logs)
             assert recovery is not None
             assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-            await fleet["p"].start()  # Writable, and so it would stay: the record below tells that it was found so.
+            await fleet["p"].start()  # Writable, as it was deployed.
 
             async def fenced() -> bool:
                 return not await is_writable(fleet["p"])
 
             await eventually(fenced, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs)
 
-            async def was_fenced_and_has_rejoined() -> bool:
+            fence = await fence_of(suite, fleet["p"])
+            assert fence.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(fence)
+
+            async def has_rejoined() -> bool:
                 recoveries = await suite.node(2).recoveries()
                 kinds = [recovery.kind for recovery in recoveries if recovery.state == pb.Recovery.STATE_SUCCEEDED]
-                return kinds[:2] == [pb.RECOVERY_KIND_REJOIN, pb.RECOVERY_KIND_FORMER_PRIMARY]
+                return kinds[:1] == [pb.RECOVERY_KIND_REJOIN]
 
-            await eventually(was_fenced_and_has_rejoined, within=30, message=suite.logs)
+            await eventually(has_rejoined, within=30, message=suite.logs)
 
 
 async def a_follower_names_the_leader(suite: Suite, failed: LabInstance) -> bool:
@@ -126,7 +114,7 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1{delay=0} r2")
         async with Suite(fleet, tmp_path, nodes=3) as suite:
-            await ready(suite, fleet)
+            await suite.settled(fleet)
             # The successor cannot apply what it received as long as this lock is held: the recovery waits in APPLY.
             await fleet["r2"].execute("STOP REPLICA IO_THREAD")
             blocker = fleet["r1"].connect(account=fleet.credentials.root)
@@ -171,7 +159,7 @@ async def test_leader_cut_off_from_its_peers_stops_and_another_one_recovers(tmp_
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
         async with Suite(fleet, tmp_path, nodes=3, linked=True, settings={"PRIMACY_RECOVERY_HOOKS": hooks}) as suite:
-            await ready(suite, fleet)
+            await suite.settled(fleet)
             cut_off = await suite.leader()
             others = [node for node in suite.nodes if node is not cut_off]
             await suite.isolate(cut_off)

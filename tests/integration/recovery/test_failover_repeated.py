@@ -9,6 +9,7 @@ import pytest
 
 from lab import Lab
 from lab.eventually import eventually
+from lab.replication import has_received_all
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.step import RecoveryState
 from services.shared.mysql.privileges import Task
@@ -31,6 +32,7 @@ async def test_failover_succeeds_once_the_backup_has_ended_that_kept_the_only_re
             with backup.cursor() as cursor:
                 cursor.execute("LOCK INSTANCE FOR BACKUP")
             await p.execute("CREATE TABLE app.later (id INT PRIMARY KEY)", "INSERT INTO app.later VALUES (1)")
+            await eventually(lambda: has_received_all(r, p), within=10)
             await node_state.look()
             p.kill()
             async with node.acting():

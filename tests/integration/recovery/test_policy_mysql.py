@@ -83,10 +83,8 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
         async with Suite(fleet, tmp_path, nodes=1) as suite:
             node = suite.node(1)
 
-            async def cluster() -> str:
-                return (await node.primaries())[fleet.primary.endpoint].cluster_id
-
-            cluster_id = await eventually(cluster, within=60, retry_on=(KeyError, grpc.aio.AioRpcError))
+            await suite.settled(fleet)
+            cluster_id = (await node.primaries())[fleet.primary.endpoint].cluster_id
             for each in replicas:
                 await watch_statements(each)
             await set_mode(node, cluster_id, MODES.MODE_ADVISE)

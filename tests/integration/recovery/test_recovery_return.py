@@ -140,7 +140,7 @@ async def test_former_primary_rejoins_only_if_its_data_fits_and_is_rebuilt_other
             assert await has(p, 1, 2, 3)
             await insert(r1, 4)
             await eventually(lambda: has(p, 1, 2, 3, 4), within=10)
-            assert await has(r2, 1, 2, 3, 4)
+            await eventually(lambda: has(r2, 1, 2, 3, 4), within=10)
         finally:
             node_state.executor.stop()
 

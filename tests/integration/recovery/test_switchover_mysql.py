@@ -13,7 +13,7 @@ import pytest
 
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.replication import hold_rows, is_replicating
+from lab.replication import has_unapplied, hold_rows, is_replicating
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.steps.catch_up import CatchUpCommand
@@ -269,6 +269,7 @@ async def relay_log_never_drains(node_state: LabWorld, fleet: Fleet) -> None:
     let_go = await hold_rows(fleet["r1"])
     await insert(fleet["p"], 2)
     await eventually(lambda: has(fleet["r2"], [1, 2]), within=10)
+    await eventually(lambda: has_unapplied(fleet["r1"]), within=10)
     finished = await fail_over(node_state, 4)
     let_go()
     assert finished.state is RecoveryState.FAILED

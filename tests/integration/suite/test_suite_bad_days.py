@@ -22,6 +22,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import has_unapplied
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from tests.support.recovery.lab_world import insert, rows
@@ -64,6 +65,7 @@ async def stuck(suite: Suite, fleet: Fleet, primary: LabInstance, replicas: Sequ
     with blocker.cursor() as cursor:
         cursor.execute("FLUSH TABLES WITH READ LOCK")
     await insert(primary, 1)
+    await eventually(partial(has_unapplied, first), within=20)
     leader = await suite.leader()
     primary.kill()
 

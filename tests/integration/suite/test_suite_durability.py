@@ -17,7 +17,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
-from lab.nodes.outcome import is_writable
+from lab.nodes.outcome import is_writable, recovery_of
 from lab.nodes.suite import Suite
 from lab.replication import check_privileges
 from services.shared.mysql.privileges import Task
@@ -136,10 +136,14 @@ async def test_strict_durability_is_established_kept_and_lowered(lab: Lab, tmp_p
         await insert(far, 4)
         far.stop()
         await cluster.until(lambda: is_writable(near))
-        failover = next(
-            record for record in await suite.node(1).recoveries() if record.kind == pb.RECOVERY_KIND_DEAD_PRIMARY
-        )
-        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE
+
+        async def has_lost_nothing() -> bool:  # A server may be writable before the node shows the record of that step.
+            failover = await recovery_of(suite.node(1), far)
+            assert failover is not None
+            assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover.loss
+            return True
+
+        await cluster.until(has_lost_nothing)
         assert await rows(near) == [1, 2, 3, 4]
         far.kill()
 

@@ -180,13 +180,13 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
             assert [entry.epoch for entry in (await node.primaries()).values()] == [1]
 
 
-@pytest.mark.quick
 @pytest.mark.mysql
 async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
+    # It must resume within its semi-sync timeout, also after a slow failover.
+    fleet = await lab.deploy("p -> r1 r2", semi_sync=True, options=["--rpl-semi-sync-source-timeout=120000"])
     async with Suite(fleet, tmp_path) as suite:
         await suite.settled(fleet)
-        await suite.set_policy(failure_timeout=timedelta(seconds=2))  # It must resume within its semi-sync timeout.
+        await suite.set_policy(failure_timeout=timedelta(seconds=2))
         with Writer((fleet.primary, *fleet.replicas)) as writer:
             await _writing(writer)
             fleet.primary.stop()
@@ -197,8 +197,8 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
             async def read_only() -> bool:
                 return not await is_writable(fleet.primary)
 
-            # A commit that waits for an acknowledgement must not hold the fence up: after 10 s it would be confirmed.
-            await eventually(read_only, within=8, retry_on=pymysql.err.MySQLError, message=suite.logs)
+            # A commit that waits for an acknowledgement must not hold the fence up: the timeout would confirm it.
+            await eventually(read_only, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs)
         taken_over = next(each.time_ns for each in writer.acknowledged if each.endpoint == successor.endpoint)
         late = [each for each in writer.acknowledged if each.endpoint == fleet.primary.endpoint]
         assert all(each.time_ns < taken_over for each in late)

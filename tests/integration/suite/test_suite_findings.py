@@ -8,11 +8,12 @@ from pathlib import Path
 import grpc
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.recovery.v1 import health_pb2, health_pb2_grpc, policy_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
+from lab.nodes.operator import Operator
 from lab.nodes.outcome import assert_failed_over
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import replicate
@@ -26,8 +27,6 @@ SETTINGS = {
     "PRIMACY_DISCOVERY_FULL_PROBE_PERIOD": "1h",  # What is found must not depend on it.
     "PRIMACY_ANALYSIS_REASONABLE_LOCKED_SEMI_SYNC": "1s",
 }
-STOP = "STOP REPLICA IO_THREAD"
-START = "START REPLICA IO_THREAD"
 
 
 async def finds(
@@ -52,7 +51,8 @@ async def finds(
     assert finding is not None
     assert finding.severity
     health = health_pb2_grpc.HealthServiceStub(node.channel(Service.RECOVERY))
-    assert (await health.Advise(health_pb2.AdviseRequest(findings=[finding]), timeout=5)).advice[0].options
+    request = health_pb2.AdviseRequest(findings=[finding])
+    assert (await health.Advise(request, timeout=30, wait_for_ready=True)).advice[0].options  # It may be starting.
     return finding
 
 
@@ -158,11 +158,9 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     """The primary dies with writes that no replica has; they are told of until somebody has dealt with them."""
     node, primary = suite.node(1), fleet["p"]
     for replica in fleet.replicas:
-        await replica.execute(STOP)
+        await replica.execute("STOP REPLICA IO_THREAD")
     await primary.execute("INSERT INTO app.once VALUES (3)")
     primary.kill()
-    for replica in fleet.replicas:
-        await replica.execute(START)
     successor = await assert_failed_over(suite, fleet, primary)
     down = await finds(node, primary, pb.FINDING_KIND_SERVER_DOWN)
     assert down.cluster_alias != primary.endpoint, "the cluster is not called by a dead server"
@@ -176,24 +174,15 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     node.start()
     again = await finds(node, primary, pb.FINDING_KIND_TRANSACTIONS_LOST, within=60)
     assert again.gtid_set == lost.gtid_set
-    note = policy_pb2.AcknowledgeRequest(instance=endpoint(primary), owner="test", reason="written again")
-    await node.recovery.Acknowledge(note, timeout=10)
+    operator = Operator(suite, fleet)  # Unlike a single call, a command waits for the election and for the lease.
+    await operator.run("acknowledge {p} --reason rewritten")
 
     await finds(node, primary, pb.FINDING_KIND_ERRANT_TRANSACTIONS)
     assert pb.FINDING_KIND_TRANSACTIONS_LOST not in {each.kind for each in await node.findings()}
 
     (other,) = (each for each in fleet.replicas if each is not successor)
-    request = recovery_pb2.StartSwitchoverRequest(cluster=other.endpoint, successor=endpoint(other), owner="test")
-    await node.recovery.StartSwitchover(request, timeout=10)  # The former primary that stands apart is no second one.
-
-    async def has_ended() -> bool:
-        newest = (await node.recoveries())[0]
-        return (
-            newest.state == recovery_pb2.Recovery.STATE_SUCCEEDED
-            and key_from_proto(newest.successor).port == other.port
-        )
-
-    await eventually(has_ended, within=20, message="the switchover ends")
+    # The former primary that stands apart is no second one.
+    await operator.run(f"switchover {other.endpoint} --to {other.endpoint}", within_s=90)
     await successor.execute("STOP REPLICA")
     await replicate(successor, primary)  # Both threads run, without an error and without a lag.
     stranded = await finds(node, successor, pb.FINDING_KIND_REPLICA_STRANDED)

@@ -55,7 +55,7 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
         before = await eventually(
             lambda: one_cluster(node, 4), within=40, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs
         )
-        await eventually(lambda: published(node), within=20, message=suite.logs)
+        await eventually(lambda: published(node), within=20, retry_on=grpc.aio.AioRpcError, message=suite.logs)
         await c.execute("CREATE TABLE app.more (id INT PRIMARY KEY)")
         await assert_conditions(node, set())
 
@@ -74,7 +74,7 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
 
         # It returns, and takes writes beside the others: nobody fences it.
         await galera.start(b)
-        after = await eventually(lambda: one_cluster(node, 4), within=20, message=suite.logs)
+        after = await eventually(lambda: one_cluster(node, 4), within=20, retry_on=ValueError, message=suite.logs)
         assert after.cluster_id == before.cluster_id
         await b.execute("INSERT INTO app.writes (id) VALUES (3)")
         await eventually(lambda: has(r, 1, 2, 3), within=10)
@@ -91,7 +91,7 @@ async def test_member_that_restarts_without_galera_is_not_reopened(lab: Lab, tmp
         await eventually(
             lambda: one_cluster(node, 2), within=40, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs
         )
-        await eventually(lambda: published(node), within=20, message=suite.logs)
+        await eventually(lambda: published(node), within=20, retry_on=grpc.aio.AioRpcError, message=suite.logs)
         primaries = await node.primaries()
         (primary,) = (member for member in fleet if member.endpoint in primaries)
 

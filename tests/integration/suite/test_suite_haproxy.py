@@ -18,6 +18,7 @@ from lab.nodes.behind_haproxy import Routed, behind_haproxy
 from lab.nodes.suite import Suite
 from services.shared.registry.policy import Policy
 from services.shared.runtime.nodes import Service
+from services.shared.topology.convert import instance_from_proto
 from tests.support.http import fetch
 from tests.support.proxysql_stand_in import proxysql_stand_in
 
@@ -29,7 +30,12 @@ async def _lose_quorum_then_replica(suite: Suite, routed: Routed, replica: LabIn
     async def have_recoveries_ended() -> bool:
         return all(recovery.HasField("end_time") for recovery in await node.recoveries())
 
+    async def is_seen_to_follow() -> bool:
+        seen = instance_from_proto((await node.instances())[replica.endpoint])
+        return seen.replicating and list(map(str, seen.sources)) == primary
+
     await eventually(have_recoveries_ended, within=30)
+    await eventually(is_seen_to_follow, within=30)
     node.processes[Service.CONSENSUS].signal(signal.SIGSTOP)
     until = time.monotonic() + Policy().failure_timeout.total_seconds()
     await eventually(lambda: routed.up() != primary or time.monotonic() > until, within=20)

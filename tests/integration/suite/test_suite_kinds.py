@@ -22,7 +22,7 @@ from primacy.topology.v1 import topology_pb2
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import ENDED_WELL, is_writable, source_of, writable
+from lab.nodes.outcome import ENDED_WELL, fence_of, is_writable, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import has_unapplied, is_replicating, replicate
 from services.shared.topology.convert import instance_from_proto
@@ -205,7 +205,8 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
         return not await is_writable(p)
 
     await eventually(fenced, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs)
-    former = await closed(suite, pb.RECOVERY_KIND_FORMER_PRIMARY, p)
+    former = await fence_of(suite, p)
+    assert_tells_its_story(former)
     assert former.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(former)
     await eventually(partial(has, p, 1, 2, 3, 4, 5, 6), within=20)
     assert await writable(tuple(fleet)) == [x]

@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -94,17 +95,15 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             assert promote.parent_span_id == root.span_id
             assert any("read_only" in each.value.string_value for each in promote.attributes)
 
-            discovery, recovered = await scrape(ports), await scrape(ports + 2)
-            assert 'primacy_discovery_instances{state="down"} 1.0' in discovery
-            assert 'primacy_recovery_recoveries_total{kind="dead_primary",state="succeeded"} 1.0' in recovered
-            assert "primacy_recovery_last_failover_age_seconds{" in recovered
-
             async def complete() -> list[str]:
-                served = [await scrape(port) for port in range(ports, ports + 4)]
+                discovery, _, recovered, _ = served = [await scrape(port) for port in range(ports, ports + 4)]
+                assert 'primacy_discovery_instances{state="down"} 1.0' in discovery
+                assert 'primacy_recovery_recoveries_total{kind="dead_primary",state="succeeded"} 1.0' in recovered
+                assert "primacy_recovery_last_failover_age_seconds{" in recovered
                 names = {name for text in served for name in re.findall(r"^# TYPE (\w+)", text, re.MULTILINE)}
                 missing = metrics_in_use() - names - set(ELSEWHERE)
                 assert not missing, "alerts and dashboards use metrics that no service has"
-                assert re.search(r'reason="server-down"} 3', served[2]), "a server may be restarting for 15 s"
+                assert re.search(r'reason="server-down"} 3', recovered), "a server may be restarting for 15 s"
                 return served
 
             served = await eventually(complete, within=30)
@@ -127,7 +126,8 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
 
             for panel, query in panel_queries().items():
                 if "vector(0)" in query or not any(name in query for name in ELSEWHERE):
-                    assert await prometheus.query(query), f"{panel} shows nothing"
+                    # After a scrape that took more than a second, all series are stale until the next one.
+                    await eventually(partial(prometheus.query, query), within=10, message=f"{panel} shows something")
             failovers = 'increase(primacy_recovery_recoveries_total{kind="dead_primary",state="succeeded"}[10m]) > 0'
             assert await eventually(lambda: prometheus.query(failovers), within=10), "the first one of a node counts"
             lines = [

@@ -10,6 +10,7 @@ import pytest
 from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import ended_recovery
 from lab.nodes.suite import Suite
 from tests.support.proxysql_stand_in import proxysql_stand_in
 
@@ -47,6 +48,7 @@ async def test_hostgroups_follow_the_directory_and_a_monitored_one_is_reported(l
             await eventually(lambda: proxysql.online(WRITER) - {former.endpoint}, within=30, message=suite.logs)
             primary, replica = replicas if proxysql.online(WRITER) == {replicas[0].endpoint} else replicas[::-1]
             await routes(primary, replica)
+            await ended_recovery(suite, former)  # It would report a replica that is stopped before its end as lost.
 
             changes = len(proxysql.history)
             await former.start()  # Writable, as it was deployed.

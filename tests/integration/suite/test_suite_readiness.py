@@ -93,14 +93,15 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
         async with Suite(fleet, tmp_path, nodes=2, settings=settings) as suite, asyncio.TaskGroup() as tasks:
             node = suite.node(1)
             watch = tasks.create_task(follow(node, watched))
-            cluster = await expect_readiness(suite, "")
+            await suite.settled(fleet)  # A rehearsal with the first replica that was read may promote another one.
+            await expect_readiness(suite, "")
 
-            async def is_healthy() -> bool:
+            async def healthy() -> pb.ClusterHealth:
                 health = await node.health()
                 assert health.fleet.verdict == pb.VERDICT_HEALTHY, health.fleet.summary
-                return True
+                return health.clusters[0]
 
-            await eventually(is_healthy, within=60)
+            cluster = await eventually(healthy, within=60)
             plan = (await node.recovery.Plan(recovery_pb2.PlanRequest(instance=cluster.primary), timeout=10)).plan
             assert (cluster.rehearsal.successor, cluster.rehearsal.loss.state) == (plan.successor, plan.loss.state)
 
