@@ -114,23 +114,21 @@ async def test_watches_begin_with_a_snapshot_and_show_life(tool: Tool, staging: 
         f"{ANALYSIS}/WatchFindings": staging.leader.analysis,
         f"{PRIMARIES}/WatchPrimaries": staging.followers[0].consensus,
     }
-    calls = (tool.call(endpoint, method, {}, within_s=10) for method, endpoint in watches.items())
-    topology, findings, directory = answers = await asyncio.gather(*calls)
-    assert [answer.code for answer in answers] == ["deadline_exceeded"] * len(watches)
-    assert all(len(answer.messages) >= 2 for answer in answers)
+    calls = (tool.watch(endpoint, method, count=4) for method, endpoint in watches.items())
+    topology, findings, directory = await asyncio.gather(*calls)
 
-    first, *others = topology.messages
+    first, *others = topology
     assert len(first["snapshot"]["instances"]) == 3
     assert all("progress" in message or "delta" in message for message in others)
-    revisions = [int(message["revision"]) for message in topology.messages]
+    revisions = [int(message["revision"]) for message in topology]
     assert revisions == sorted(revisions)
 
-    first, *others = findings.messages  # A healthy topology has none.
+    first, *others = findings  # A healthy topology has none.
     assert "changed" not in first
     assert "progress" not in first
     assert all(message["progress"] is True for message in others)
 
-    assert staging.primary in [primary["endpoint"] for primary in directory.messages[0]["changed"]]
+    assert staging.primary in [primary["endpoint"] for primary in directory[0]["changed"]]
 
 
 async def test_explain_shows_the_rules_of_a_healthy_primary(tool: Tool, staging: Staging) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import base64
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -17,7 +18,9 @@ from lab import conda
 from lab.cache import cache_directory, made_once
 
 ROOT: Final = Path(__file__).parents[2]
-_CODES: Final = {3: "invalid_argument", 4: "deadline_exceeded", 5: "not_found", 9: "failed_precondition"}
+_CODES: Final = {3: "invalid_argument", 5: "not_found", 9: "failed_precondition"}
+
+Messages = tuple[dict[str, Any], ...]
 
 assert error_details_pb2.DESCRIPTOR.package == "google.rpc"  # Registers the details for `_unpack`.
 
@@ -34,7 +37,7 @@ class Answer:
     """
 
     code: str
-    messages: tuple[dict[str, Any], ...] = ()
+    messages: Messages = ()
     message: str = ""
     details: dict[str, dict[str, Any]] = field(default_factory=dict)
 
@@ -45,16 +48,11 @@ class Tool(Protocol):
     async def services(self, endpoint: str) -> list[str]:
         """Return the services an endpoint offers by reflection."""
 
-    async def call(
-        self,
-        endpoint: str,
-        method: str,
-        request: dict[str, Any],
-        *,
-        within_s: float = 10.0,
-        headers: Sequence[str] = (),
-    ) -> Answer:
-        """Call `package.Service/Method`; a stream ends with `deadline_exceeded` after `within_s` seconds."""
+    async def call(self, endpoint: str, method: str, request: dict[str, Any], *, headers: Sequence[str] = ()) -> Answer:
+        """Call `package.Service/Method`."""
+
+    async def watch(self, endpoint: str, method: str, count: int) -> Messages:
+        """Return the first messages of a stream, at least `count`."""
 
 
 class BufCurl:
@@ -69,26 +67,22 @@ class BufCurl:
         assert code == 0, err
         return out.split()
 
-    async def call(
-        self,
-        endpoint: str,
-        method: str,
-        request: dict[str, Any],
-        *,
-        within_s: float = 10.0,
-        headers: Sequence[str] = (),
-    ) -> Answer:
+    async def call(self, endpoint: str, method: str, request: dict[str, Any], *, headers: Sequence[str] = ()) -> Answer:
         """Call a method; what it prints on standard error is the error as JSON."""
         options = [option for header in headers for option in ("--header", header)]
         code, out, err = await run(
-            *self._command(), *self._options, *options,
-            "--timeout", f"{within_s}s", "--data", json.dumps(request), f"http://{endpoint}/{method}",
-        )  # fmt: skip
+            *self._command(), *self._options, *options, "--data", json.dumps(request), f"http://{endpoint}/{method}"
+        )
         if code == 0:
             return Answer("ok", documents(out))
         assert code >= 8, err
         error = documents(err[err.index("{") :])[0]
         return Answer(error["code"], documents(out), error.get("message", ""), _unpack(error.get("details", [])))
+
+    async def watch(self, endpoint: str, method: str, count: int) -> Messages:
+        """Return the first messages of a stream, at least `count`."""
+        command = (*self._command(), *self._options, "--data", "{}", f"http://{endpoint}/{method}")
+        return await _first_documents(count, *command)
 
     @staticmethod
     def _command() -> tuple[str, ...]:
@@ -107,27 +101,22 @@ class Grpcurl:
         assert code == 0, err
         return out.split()
 
-    async def call(
-        self,
-        endpoint: str,
-        method: str,
-        request: dict[str, Any],
-        *,
-        within_s: float = 10.0,
-        headers: Sequence[str] = (),
-    ) -> Answer:
+    async def call(self, endpoint: str, method: str, request: dict[str, Any], *, headers: Sequence[str] = ()) -> Answer:
         """Call a method; what it prints on standard error is the status as JSON."""
         options = [option for header in headers for option in ("-H", header)]
         code, out, err = await run(
-            self._path, "-plaintext", "-format-error", *options,
-            "-max-time", f"{within_s}", "-d", json.dumps(request), endpoint, method,
-        )  # fmt: skip
+            self._path, "-plaintext", "-format-error", *options, "-d", json.dumps(request), endpoint, method
+        )
         if code == 0:
             return Answer("ok", documents(out))
         assert code > 64, err
         error = documents(err)[0]
         details = {detail.pop("@type").rpartition("/")[2]: detail for detail in error.get("details", [])}
         return Answer(_CODES[error["code"]], documents(out), error.get("message", ""), details)
+
+    async def watch(self, endpoint: str, method: str, count: int) -> Messages:
+        """Return the first messages of a stream, at least `count`."""
+        return await _first_documents(count, self._path, "-plaintext", "-d", "{}", endpoint, method)
 
 
 async def run(*command: str, deadline_s: float = 60.0) -> tuple[int, str, str]:
@@ -146,7 +135,26 @@ async def run(*command: str, deadline_s: float = 60.0) -> tuple[int, str, str]:
     return process.returncode, out.decode(), err.decode()
 
 
-def documents(text: str) -> tuple[dict[str, Any], ...]:
+async def _first_documents(count: int, *command: str, deadline_s: float = 60.0) -> Messages:
+    """Run a program until it has printed this many JSON objects, and return those that it has printed."""
+    process = await asyncio.create_subprocess_exec(*command, cwd=ROOT, stdout=asyncio.subprocess.PIPE)
+    assert process.stdout is not None
+    output = b""
+    try:
+        async with asyncio.timeout(deadline_s):
+            while part := await process.stdout.read(1 << 16):
+                output += part
+                with suppress(ValueError):  # The last object is not complete yet.
+                    if len(printed := documents(output.decode())) >= count:
+                        return printed
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.communicate()
+    raise AssertionError(f"{command} has ended after {output!r}")
+
+
+def documents(text: str) -> Messages:
     """Return the JSON objects that follow one another in a text, names as in the JSON mapping."""
     decoder = json.JSONDecoder()
     found: list[dict[str, Any]] = []
