@@ -197,8 +197,8 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
             async def read_only() -> bool:
                 return not await is_writable(fleet.primary)
 
-            # A commit that waits for an acknowledgement must not hold the fence up: the timeout would confirm it.
-            await eventually(read_only, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs)
+            # A commit that waits for an acknowledgement must not hold the fence up: the default timeout is 10 s.
+            await eventually(read_only, within=8, retry_on=pymysql.err.MySQLError, message=suite.logs)
         taken_over = next(each.time_ns for each in writer.acknowledged if each.endpoint == successor.endpoint)
         late = [each for each in writer.acknowledged if each.endpoint == fleet.primary.endpoint]
         assert all(each.time_ns < taken_over for each in late)
