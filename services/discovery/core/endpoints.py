@@ -140,20 +140,21 @@ class Endpoints:
         endpoint: InstanceKey,
         key: InstanceKey,
         readers: Iterable[Instance],
-        published: Collection[InstanceKey],
+        recorded: InstanceKey | None,
         seeds: Collection[InstanceKey],
     ) -> bool:
         """Return whether an additional endpoint, which responds, should become the main endpoint of a server.
 
         All nodes must reach the same decision, and applications and replicas must be able to use the endpoint. The
-        order is: the published endpoint, the one that most replicas use, a seed, the one that the server itself
-        reports. The last one may be unknown to other nodes, which accept no replica for its report alone.
+        order is: the recorded endpoint, the one that most replicas use, a seed, the one that the server itself
+        reports. The last one may be unknown to other nodes, which accept no replica for its report alone. The record
+        comes first, so that a server keeps its name while a recovery points replicas at its address.
 
         Args:
             endpoint: The additional endpoint.
             key: The main endpoint.
             readers: The replicas of the server.
-            published: The endpoints in the primary directory.
+            recorded: The endpoint that the record of its cluster has for the server; None = it is no member yet.
         """
         if key in self._failing_since:
             return False
@@ -162,7 +163,7 @@ class Endpoints:
         reported = instance.settings.report_host if instance.settings is not None else ""
 
         def order(candidate: InstanceKey) -> tuple[object, ...]:
-            in_use = candidate not in published, -used.count(candidate)
+            in_use = candidate != recorded, -used.count(candidate)
             return candidate.is_loopback, *in_use, candidate not in seeds, candidate.host != reported.lower(), candidate
 
         return order(endpoint) < order(key)

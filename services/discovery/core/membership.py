@@ -189,6 +189,14 @@ class Membership:
         """The endpoints of the published primaries."""
         return self._records.primaries.keys()
 
+    def recorded_endpoint(self, server_uuid: str) -> InstanceKey | None:
+        """Return the endpoint at which a server is published, or else is a member; None = it is in no record."""
+        cluster_id = self.recorded_cluster(server_uuid)
+        entry, member = self._records.entry(cluster_id), self._records.member(cluster_id, server_uuid)
+        if entry is not None and entry.server_uuid == server_uuid:
+            return entry.endpoint
+        return member.endpoint if member is not None else None
+
     def recorded_cluster(self, server_uuid: str) -> str:
         """Return the cluster whose record has a server; empty = none."""
         return self._records.cluster_of(server_uuid) or ""

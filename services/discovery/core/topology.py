@@ -350,6 +350,10 @@ class Topology:
         """The endpoints of the published primaries."""
         return self._membership.published_endpoints
 
+    def recorded_endpoint(self, key: InstanceKey) -> InstanceKey | None:
+        """Return the endpoint that the record of its cluster has for a known instance; None = it is in no record."""
+        return self._membership.recorded_endpoint(self.instances[key].server_uuid)
+
     def renew(self, key: InstanceKey, now: datetime) -> Delta:
         """Derive an instance again after a change that no server reports."""
         return self._publish((key,), now) if key in self.instances else Delta()

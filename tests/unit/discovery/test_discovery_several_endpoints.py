@@ -12,13 +12,14 @@ from itertools import permutations
 import pytest
 
 from services.discovery.core.history import Chronicle, HistoryKind
-from services.discovery.core.model import DirectoryEntry, Limits, Remembered
+from services.discovery.core.model import DirectoryEntry, Limits, RecordedMember, Remembered
 from services.discovery.core.result_merger import ResultMerger
 from services.discovery.core.topology import Topology
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor, ServerSettings
 from services.shared.topology.value import altered
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
@@ -183,6 +184,14 @@ def test_server_is_known_under_the_endpoint_that_most_replicas_use() -> None:
     topology.set_directory([entry], at(4))
     take(merging, [read("p"), read("vip", of="p")], at_s=5)
     assert key("p") in topology.instances, "applications are told of this one"
+
+
+def test_member_keeps_its_name_while_a_switchover_points_replicas_at_its_address() -> None:
+    topology, merging = taken(read("q"), read("p", "q"))
+    member = RecordedMember(uuid("p"), key("p"), Role.REPLICA)
+    topology.set_directory([DirectoryEntry("c", "shop", uuid("q"), 1, (member,), endpoint=key("q"))], at(4))
+    take(merging, [read("r", "vip"), read("vip", "q", of="p"), read("vip", "q", of="p")], at_s=5)
+    assert topology.instances[key("r")].sources == (key("p"),)
 
 
 def test_endpoints_are_remembered() -> None:
