@@ -9,7 +9,7 @@ from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
 
-from services.discovery.core import setbacks
+from services.discovery.core import log_order, setbacks
 from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.observe import observe, server_uuid
@@ -128,6 +128,9 @@ class _Reader:
         if is_fresh:
             self._writes = ReadOnlyWrites()
             seen = self._with_state_at_start(server, seen) if has_restarted(last, seen) else seen
+        is_asked = log_order.select_first_events(last, seen)
+        first_events = rows.log_head(server, server.data.end.file, count=100) if is_asked else None
+        seen = log_order.with_state_before_writes(last, seen, first_events)
         has_advanced = self._writes.select_events(seen)
         events = rows.log_events(server, last.binlog_position) if has_advanced and last.binlog_position else ()
         seen = self._writes.observe(seen, events, now)

@@ -12,6 +12,7 @@ from typing import Final
 from services.discovery.convert import instance_to_bytes
 from services.discovery.core import observe
 from services.discovery.core.commit_progress import CommitProgress
+from services.discovery.core.log_order import select_first_events, with_state_before_writes
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
@@ -271,17 +272,21 @@ class Session:
         )
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
+        if not self._hanging and (select_head := select_first_events(self._last, seen)):
+            asked["binlog_head"] = select_head
         cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
         further = self._run(connection, asked) if asked else {}
         events = further.pop("binlog_events", ())
+        first_events = further.pop("binlog_head", ()) if "binlog_head" in asked else None
         activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, deep=deep)
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
+        seen = with_state_before_writes(self._last, seen, first_events)
         now = self._clock.utc_now()
         seen = self._commits.observe(self._last, self._writes.observe(seen, events, now), cause, activity, now)
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)

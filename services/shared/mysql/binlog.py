@@ -117,13 +117,16 @@ def listed_earlier_gtids(events: Iterable[Mapping[str, Any]]) -> str | None:
     return next((str(head["Info"] or "").strip("[]") for head in heads), None)
 
 
-def first_listed_gtid(events: Iterable[Mapping[str, Any]]) -> Gtid | None:
-    """Return the GTID of the first transaction in rows of MariaDB's `SHOW BINLOG EVENTS`."""
+def listed_gtids(events: Iterable[Mapping[str, Any]]) -> Iterator[Gtid]:
+    """Yield the GTID of each transaction in rows of MariaDB's `SHOW BINLOG EVENTS`."""
     for event in events:
         if event["Event_type"] == "Gtid" and (gtids := MARIADB_GTID.findall(str(event["Info"] or ""))):
             domain, writer, number = gtids[-1]  # The XID of an XA transaction comes first.
-            return Gtid(f"{domain}-{writer}-", int(number))
-    return None
+            yield Gtid(f"{domain}-{writer}-", int(number))
+
+
+def first_listed_gtid(events: Iterable[Mapping[str, Any]]) -> Gtid | None:
+    return next(listed_gtids(events), None)
 
 
 @contextmanager

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, parse_gtid_set
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
+
+_Origin = tuple[int, int]
+"""The domain and the server ID of a MariaDB GTID."""
 
 
 class _WithoutTruthValue:
@@ -178,7 +181,7 @@ def skipped_writes(server: Instance, successor: Instance, primary: Instance) -> 
     )
 
 
-def _newest_known(server: Instance) -> dict[tuple[int, int], int]:
+def _newest_known(server: Instance) -> dict[_Origin, int]:
     """Return the newest transaction of each domain and writer that a server is known to have had.
 
     The result is empty if the server does not log replicated transactions: then its log shows only its own.
@@ -210,12 +213,12 @@ def _compare_positions(server: Instance, other: Instance) -> Comparison:
     return Has(MariadbGtidSet.parse(",".join(pieces))) if pieces else Same()
 
 
-def newest_by_server(positions: str) -> dict[tuple[int, int], int]:
+def newest_by_server(positions: str) -> dict[_Origin, int]:
     """Return the highest sequence number in a list of MariaDB positions, by domain and server ID.
 
     A computed set may also have ranges, as `MariadbGtidSet` writes them.
     """
-    newest: dict[tuple[int, int], int] = {}
+    newest: dict[_Origin, int] = {}
     for position in "".join(positions.split()).split(","):
         if position:
             domain, server, *_, number = (int(part) for part in position.split("-"))
@@ -228,7 +231,8 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
 
     A server logs transactions of its predecessor after its own if a client wrote to it before its promotion, or if a
     power cut has restored its channel since. A replica resumes after its last GTID. If it has that one from the
-    predecessor itself, it never receives what lies before it in the primary's log.
+    predecessor itself, it never receives what lies before it in the primary's log. Any transaction that the primary
+    has logged since the promotion may lie there, unless its log has shown that it does not.
 
     Args:
         former: A former primary.
@@ -245,12 +249,24 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
     ):
         return True
     written = {origin for origin, last in logged.items() if last != before.get(origin)}
+    early = newest_by_server(primary.state_before_writes or "")
     return any(
-        before[origin] < number <= logged[origin]
+        _last_in_order(origin, before, early) < number <= logged[origin]
         and any(domain == origin[0] and writer != origin[1] for domain, writer in written)
         for origin, number in newest_by_server(server.executed_gtid_set).items()
         if origin[1] == former.server_id and origin in before and origin in logged
     )
+
+
+def _last_in_order(origin: _Origin, promoted: Mapping[_Origin, int], early: Mapping[_Origin, int]) -> int:
+    """Return the last transaction of a former primary that is known to precede all that others have written since.
+
+    Args:
+        promoted, early: States of the log: at the promotion of its successor, and `Instance.state_before_writes`.
+    """
+    others = (other for other in (*promoted, *early) if other[0] == origin[0] and other != origin)
+    is_only_writer = all(promoted.get(other) == early.get(other) for other in others)
+    return max(promoted[origin], early.get(origin, 0) if is_only_writer else 0)
 
 
 def _executed(instance: Instance) -> GtidSet | None:

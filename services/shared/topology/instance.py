@@ -183,6 +183,7 @@ class Instance(Value, frozen=True):
     upstreams: tuple[ReplicationChannel, ...] = ()
     """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
     has_complete_log: bool = False
+    state_before_writes: str | None = None
     role: Role | None = None
     """Its role in the record of its cluster; None = there is no record, or it is not a member. Set by discovery."""
 

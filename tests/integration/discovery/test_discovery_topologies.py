@@ -283,11 +283,14 @@ async def test_mariadb_made_from_a_backup_shows_what_its_log_lacks(lab: Lab, sta
         await fleet.caught_up()
         await copy.execute("STOP SLAVE", "RESET MASTER", "START SLAVE")
         expected[copy.endpoint] = await copy.variable("gtid_slave_pos")
+    await fleet["older"].execute("INSERT INTO app.writes (id) VALUES (9)")
 
     instances = await tree_known(await start_discovery(fleet, seeds=[fleet["p"].endpoint]), fleet)
 
     assert {str(key): instance.purged_gtid_set for key, instance in instances.items()} == expected
     assert not any(instance.has_complete_log for instance in instances.values() if instance.purged_gtid_set)
+    states = {str(key): server.state_before_writes for key, server in instances.items() if server.state_before_writes}
+    assert states == {fleet["older"].endpoint: expected[fleet["newer"].endpoint]}
 
 
 @pytest.mark.mariadb

@@ -43,8 +43,8 @@ def log_sizes(server: Server) -> Rows:
     return [{"Log_name": end.file, "File_size": end.position} for end in server.data.sizes()]
 
 
-def log_head(server: Server, file_name: str) -> Rows:
-    """Return the event that lists the transactions before a file, and on MariaDB the start of its first transaction.
+def log_head(server: Server, file_name: str, count: int = 1) -> Rows:
+    """Return the event that lists the transactions before a file, and on MariaDB the starts of its first ones.
 
     There is none if there is no such file.
     """
@@ -54,7 +54,7 @@ def log_head(server: Server, file_name: str) -> Rows:
         return []
     if server.release.mariadb:
         ends = (newer.start for file, newer in pairwise(data.files) if file.name == file_name)
-        first = data.history[len(earlier) : next(ends, None)][:1]
+        first = data.history[len(earlier) : next(ends, None)][:count]
         return [
             {"Event_type": "Gtid_list", "Info": f"[{_positions(*newest_by_writer(earlier).values())}]"},
             *({"Event_type": "Gtid", "Info": f"BEGIN GTID {transaction.mariadb_gtid}"} for transaction in first),

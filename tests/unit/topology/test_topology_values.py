@@ -305,6 +305,7 @@ FULL = Instance(
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
     has_complete_log=True,
+    state_before_writes="0-1-5",
     role=Role.REPLICA,
     process=1_790_000_000,
     downtime=Downtime("me", "upgrade", NOW, is_drain=True),
