@@ -33,6 +33,7 @@ SECOND_READING: Final = timedelta(minutes=3)
 """The same for a comparison that needs another reading. Discovery sends 100 readings of healthy clusters a second."""
 
 _MOST_FURTHER_CAUSES: Final = 10
+_MOST_AFFECTED: Final = 20
 _NEVER_ACCEPTED: Final = frozenset(
     {
         NoticeKind.TRANSACTIONS_LOST,
@@ -272,6 +273,7 @@ class Conditions:
                 status=pb.Condition.STATUS_TRUE, evidence=_proven(claim, view)
             )
             condition.further_causes.extend(_further(causes, condition))
+            condition.affected_instances.extend(sorted({cause.instance for cause in causes} - {""})[:_MOST_AFFECTED])
             conditions.append(self._dated(claim, condition, now))
         self.current = tuple(conditions)
         return self.current != before

@@ -23,7 +23,8 @@ def shows_problem(cluster: ClusterRecord | None, conditions: Sequence[Condition]
 
     def is_excused(cause: Condition) -> bool:
         is_absence = cause.type in _OF_ABSENCE or cause.status == Condition.STATUS_UNKNOWN
-        return cause.status == Condition.STATUS_TRUE or (is_absence and cause.instance in awaited)
+        is_awaited = awaited.issuperset((cause.instance, *cause.affected_instances))
+        return cause.status == Condition.STATUS_TRUE or (is_absence and is_awaited)
 
     return not all(is_excused(cause) for condition in conditions for cause in (condition, *condition.further_causes))
 

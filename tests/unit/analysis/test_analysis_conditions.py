@@ -206,3 +206,12 @@ def test_second_cause_has_its_own_time(analyst: Analyst) -> None:
     replicating = analyst.everything().clusters[0].conditions[2]
     (further,) = replicating.further_causes
     assert further.transition_time.seconds - replicating.transition_time.seconds == 100
+
+
+def test_server_with_a_pending_cause_is_affected(analyst: Analyst) -> None:
+    for now, state in ((0, ()), (100, (State.STOPPED,))):
+        stopped = (a_replica(1, State.STOPPED, seconds=now), a_replica(2, *state, seconds=now))
+        untrue(analyst, now, a_primary(seconds=now), *stopped, a_replica(3, seconds=now))
+    replicating = analyst.everything().clusters[0].conditions[2]
+    assert not replicating.further_causes
+    assert replicating.affected_instances == [str(server.key) for server in stopped]

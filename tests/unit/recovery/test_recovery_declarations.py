@@ -183,7 +183,8 @@ def test_only_the_absence_of_a_member_with_an_unacknowledged_surplus_is_excused(
     assert (healthy_since(cluster, [problem], NOW) is not None) is is_healthy
 
 
-def test_healthy_minute_begins_again_after_a_problem_beside_an_awaited_member() -> None:
+@pytest.mark.parametrize("is_pending", [False, True])
+def test_healthy_minute_begins_again_after_a_problem_beside_an_awaited_member(is_pending: bool) -> None:
     errant = ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1")
     cluster = replace(record(), members=(MemberRecord(A.server_uuid, A.key, Role.COPYING, errant=errant),))
     state = NodeState(primaries={CLUSTER: cluster})
@@ -193,7 +194,8 @@ def test_healthy_minute_begins_again_after_a_problem_beside_an_awaited_member() 
             Condition(type=Condition.TYPE_REPLICATING, status=Condition.STATUS_FALSE, instance=str(server.key))
             for server in broken
         )
-        first.further_causes.extend(further)
+        first.further_causes.extend(() if is_pending else further)
+        first.affected_instances.extend(str(server.key) for server in broken)
         state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=[first])], first=False)
         return healthy_since(cluster, state.conditions[CLUSTER], state.problem_times[CLUSTER])
 
