@@ -51,6 +51,7 @@ from services.recovery.messages.convert import (
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
+from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.watching import WatchEnded, Watchers
@@ -107,9 +108,14 @@ class _Assessed:
 
 @dataclass(frozen=True, slots=True)
 class _Rehearsed:
-    """A dry run, with the version of the cluster and the monotonic time at which it was made."""
+    """A dry run, with the version of the cluster and the monotonic time at which it was made.
+
+    Attributes:
+        subject: What it is about: the policy, the primary, and the replicas of that which respond.
+    """
 
     version: tuple[int, int]
+    subject: object
     time_s: float
     dry_run: DryRun
     summary: pb.Rehearsal | None
@@ -353,7 +359,7 @@ class HealthMonitor:
         )
         rehearsed = None
         if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:
-            rehearsed = self._rehearsal(cluster_id, primary, len(topology.instances))
+            rehearsed = self._rehearsal(cluster_id, primary, policy, topology)
         else:
             self._waiting.pop(cluster_id, None)
         dry_run = rehearsed.dry_run if rehearsed else None
@@ -436,14 +442,21 @@ class HealthMonitor:
         rehearsed_version, servers = self._rejoining.get(cluster_id, (None, ()))
         return servers if rehearsed_version == version else ()
 
-    def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:
-        """Return a valid rehearsal, a new one if the budget allows. A refusal stands until the next rehearsal."""
+    def _rehearsal(
+        self, cluster_id: str, primary: Instance, policy: Policy, topology: TopologySnapshot
+    ) -> _Rehearsed | None:
+        """Return a valid rehearsal, a new one if the budget allows.
+
+        A refusal stands until the next rehearsal, unless it is about another policy or other servers.
+        """
         version, now_s = self._state.shape_version_of(cluster_id), monotonic_s()
-        interval_s = max(_REHEARSE_EVERY_S, fleet_size * _REHEARSE_EVERY_S_PER_SERVER)
+        interval_s = max(_REHEARSE_EVERY_S, len(topology.instances) * _REHEARSE_EVERY_S_PER_SERVER)
         last = self._rehearsed.get(cluster_id)
         age_s = now_s - last.time_s if last and last.version == version else float("inf")
         if age_s < interval_s:
             return last
+        replicas = topology.direct_replicas(primary.key)
+        subject = policy, primary.key, {replica.key for replica in replicas if not replica.reading.has_failed}
         is_valid = age_s < 3 * max(interval_s, _Interval.HEALTHY.value)
         reserve_s = BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
         if self._rehearsal_budget.exceeds(reserve_s) and not self._state.is_failing_over(self._now()):
@@ -453,12 +466,12 @@ class HealthMonitor:
                 dry_run = self._rehearse(cluster_id, primary, earlier)
                 summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
             self._waiting.pop(cluster_id, None)
-            self._rehearsed[cluster_id] = _Rehearsed(version, now_s, dry_run, summary)
+            self._rehearsed[cluster_id] = _Rehearsed(version, subject, now_s, dry_run, summary)
             return self._rehearsed[cluster_id]
         if is_valid:
             return last
         self._waiting[cluster_id] = None
-        return replace(last, summary=None) if last and last.dry_run.refusal else None
+        return replace(last, summary=None) if last and last.dry_run.refusal and last.subject == subject else None
 
     def _rehearse(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
         try:

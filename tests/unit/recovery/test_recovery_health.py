@@ -179,6 +179,17 @@ async def test_changed_cluster_is_not_ready_while_its_rehearsal_waits_for_a_fail
     assert await scene.verdict(after_s=3) == pb.VERDICT_HEALTHY
 
 
+@pytest.mark.parametrize(("name", "reason"), [("a", "failover-refused"), ("c", "not-rehearsed")])
+async def test_refusal_stands_until_the_next_rehearsal_only_for_the_same_servers(name: str, reason: str) -> None:
+    scene = Scene()
+    scene.state.change_topology(2, [replica(host, promotion_rule=PromotionRule.MUST_NOT) for host in "ab"], (), (), ())
+    await scene.verdict()
+    scene.node.find(replace(FINDING, cluster_id="other", instance=key("other"), detect_time=scene.now))
+    scene.state.change_topology(3, [replica(name, promotion_rule=PromotionRule.MUST_NOT)], (), (), ())
+    await scene.verdict()
+    assert scene.ready.reason == reason
+
+
 async def test_rehearsal_stands_through_the_failed_probes_of_a_replica() -> None:
     scene, down = Scene(), replica("b", reading=UNREADABLE)
     scene.state.change_topology(2, [down], (), (), ())
