@@ -232,6 +232,13 @@ def test_commits_that_wait_name_the_replica_that_is_down() -> None:
     assert given.text.startswith("start mysqld at a:3306; or `primacy policy set")
 
 
+@pytest.mark.parametrize(("role", "needs_copy"), [(Role.DIVERGED, True), (Role.FENCED, False)])
+def test_commits_that_wait_only_for_diverged_members_need_a_rebuild(role: Role, needs_copy: bool) -> None:
+    servers = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0)), replace(DETACHED, semi_sync=ACKER)
+    given = advice("no-writable-primary", *servers, role=role, about="p", durability=Durability.STRICT)
+    assert ("server rebuild a" in steps(given)) is needs_copy
+
+
 SILENT = replace(UNREADABLE, failure_kind=FailureKind.UNREACHABLE)
 DOWN = replace(DETACHED, reading=SILENT, read_only=False)
 MARIADB = mariadb_primary(reading=READ), mariadb_replica("a", channels=(), reading=SILENT)
@@ -256,3 +263,13 @@ def test_upstream_is_accepted_by_its_name() -> None:
     importer, found = replace(UP, upstreams=(IMPORT,)), (Upstream(IMPORT, UpstreamState.FOUND),)
     given = advice("upstream-not-accepted", importer, A, about="p", channel="import", upstreams=found)
     assert steps(given) == ["cluster upstream accept shop --channel import"]
+
+
+@pytest.mark.parametrize("code", ["upstream-not-accepted", "can-rejoin", "errant-transactions"])
+def test_import_that_cannot_move_from_a_former_primary_is_corrected_or_removed(code: str) -> None:
+    channel = replace(IMPORT, gtid_positioning=False)
+    former, found = replace(DETACHED, upstreams=(channel,)), (Upstream(channel, UpstreamState.FOUND),)
+    given = advice(code, UP, former, role=Role.FENCED, channel="import", upstreams=found)
+    assert steps(given)[-2:] == [ByHand, "cluster upstream accept shop --channel import"]
+    assert "set SOURCE_AUTO_POSITION = 1; then" in given.text
+    assert "primacy cluster upstream remove shop --channel import" in given.options[1].text

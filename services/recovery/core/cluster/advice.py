@@ -17,7 +17,7 @@ from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.durability import why_unattainable
+from services.recovery.core.safety.durability import awaited_servers, why_unattainable
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.shared.advice.advice import NO_ADVICE, Advice, ByHand, Request, StartServer, WaitUntil, by_hand
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
@@ -38,6 +38,7 @@ from services.shared.topology.server import Flavor, WaitCause
 from services.shared.topology.upstreams import is_stopped_by_hand, why_immovable
 
 _SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
+_CONTINUES: Final = "continues it on the primary"
 _MOST_NAMED: Final = 3
 """The largest number of servers for which advice has a step or an option each."""
 
@@ -135,7 +136,11 @@ def _of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInpu
     stopped = [replica for replica in known.cluster.snapshot.direct_replicas(primary.key) if replica.reading.has_failed]
     for replica in stopped[:_MOST_NAMED]:
         advice |= Advice.of(StartServer(replica.key))
-    return advice | problem.manual | Advice.of(rehearsed.without_durability(known))
+    awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
+    roles = {known.cluster.role_of(server.key) for server in awaited}
+    needs_copy = roles and roles <= {Role.DIVERGED, Role.COPYING}
+    repair = rehearsed.rebuild(known, awaited[0].key) if needs_copy else problem.manual
+    return advice | repair | Advice.of(rehearsed.without_durability(known))
 
 
 def _of_second_writer(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
@@ -351,15 +356,17 @@ def _of_unaccepted_upstream(problem: Problem, server: Instance, known: DecisionI
     cluster, channel = known.cluster, _channel_of(problem, server)
     accept = advised.accept_upstream(rehearsed.cluster_name(known), problem.channel)
     state = next((upstream.state for upstream in cluster.upstreams if upstream.channel.name == problem.channel), None)
-    if cluster.record is None or (channel is not None and why_immovable(channel, server, cluster.servers)):
-        return problem.manual.then(accept) or Advice.of(
-            advised.remove_upstream(rehearsed.cluster_name(known), problem.channel)
-        )
+    remove = Advice.of(advised.remove_upstream(rehearsed.cluster_name(known), problem.channel))
+    if cluster.record is None:
+        return problem.manual.then(accept) or remove
     if state is UpstreamState.REMOVED:
         return _until_moved(server, known, "primacy has deleted it")
-    if channel is None or not _is_primary(server, known):
-        remove = advised.remove_upstream(rehearsed.cluster_name(known), problem.channel)
-        return Advice.of(accept.that("continues it on the primary")) | Advice.of(remove)
+    if channel is None:
+        return Advice.of(accept.that(_CONTINUES)) | remove
+    if not _is_primary(server, known):
+        return rehearsed.continuation(known, server, channel, _CONTINUES)
+    if why_immovable(channel, server, cluster.servers):
+        return problem.manual.then(accept) or remove
     is_changed = state is UpstreamState.ACCEPTED
     return problem.manual | Advice.of(accept.that("keeps the present options") if is_changed else accept)
 

@@ -44,12 +44,12 @@ from services.shared.advice.advice import (
 )
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
-from services.shared.topology.channel import UpstreamState
+from services.shared.topology.channel import ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
-from services.shared.topology.upstreams import channel_of, why_immovable
+from services.shared.topology.upstreams import channel_of, described, why_immovable
 
 _CHANNEL: Final = "its channel, with its account"
 
@@ -238,11 +238,18 @@ def _acceptance_of_imports(known: DecisionInput, server: Instance) -> Advice:
     """
     for upstream in known.cluster.upstreams:
         channel = channel_of(server, upstream) if upstream.state is UpstreamState.FOUND else None
-        if channel is not None and not why_immovable(channel, server, known.cluster.servers):
+        if channel is not None:
             effect = f"continues the import on the primary, so that {server.key} can become a replica"
-            accept = advised.accept_upstream(cluster_name(known), channel.name).that(effect)
-            return Advice.of(accept) | Advice.of(advised.remove_upstream(cluster_name(known), channel.name))
+            return continuation(known, server, channel, effect)
     return NO_ADVICE
+
+
+def continuation(known: DecisionInput, server: Instance, channel: ReplicationChannel, effect: str) -> Advice:
+    """Return how an import that has stayed on a former primary moves to the present one, or else ends."""
+    why = why_immovable(channel, server, known.cluster.servers)
+    corrections = [ByHand(f"correct {described(channel)} on {server.key}, because {why}")] if why else []
+    accept = advised.accept_upstream(cluster_name(known), channel.name).that(effect)
+    return Advice.of(*corrections, accept) | Advice.of(advised.remove_upstream(cluster_name(known), channel.name))
 
 
 def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:
