@@ -356,7 +356,7 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     if cluster.banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
     has, skipped = received(candidate, candidate.channels[0].source), cluster.skipped_by(donor)
-    if skipped and not (has and all(is_within(MariadbGtidSet.parse(gtid), str(has)) for gtid in skipped.split(","))):
+    if skipped and not (has and is_within(MariadbGtidSet.parse(skipped), str(has))):
         return f"it has skipped {skipped}, and the candidate would skip that unnoticed"
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):
         return f"it has purged {gone}"

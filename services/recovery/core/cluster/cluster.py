@@ -24,6 +24,7 @@ from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -197,13 +198,19 @@ class Cluster:
     def is_stray_source(self, source: InstanceKey) -> bool:
         """Return whether the primary should have no channel from a server: any of the cluster but its co-primary.
 
-        A power cut can restore such a channel after a promotion has removed it. It may deliver the same transactions as
-        an upstream, so no import starts beside it.
+        A power cut can restore such a channel after a promotion has removed it.
         """
         record, server = self.record_at(source), self.snapshot.instances.get(source)
         if record is not None:
             return record.server_uuid != self.partner
         return server is not None and server.cluster_id == self.cluster_id
+
+    def may_import(self, primary: Instance) -> bool:
+        """Return whether imports may start on a primary: a restored channel could deliver the same transactions."""
+        record = None if self.record is None else self.record.member(primary.server_uuid)
+        is_confirmed = record is not None and match_process(primary, record.process) is ProcessMatch.SAME
+        has_stray_channel = any(self.is_stray_source(channel.source) for channel in primary.channels)
+        return not has_stray_channel or (is_confirmed and primary.is_top)
 
     def is_paused(self, now: datetime) -> bool:
         return self.record is not None and self.record.is_paused(now)

@@ -417,7 +417,7 @@ def needs_reopening(primary: Member, known: DecisionInput) -> bool:
     is_blocked = not known.cluster.is_closed and (primary.is_read_only or primary.reading.is_partly_fenced)
     has_idle_channel = bool(primary.sources) and not primary.replicates
     is_demoted = primary.is_read_only and primary.record.owes_writes and has_idle_channel
-    return is_blocked or is_demoted or has_restored_channel(primary, known)
+    return is_blocked or is_demoted or _has_restored_channel(primary, known)
 
 
 def is_closed(_: Member, known: DecisionInput) -> bool:
@@ -431,7 +431,7 @@ def is_ready(primary: Member, known: DecisionInput) -> bool:
     return is_as_intended and not needs_reopening(primary, known)
 
 
-def has_restored_channel(primary: Member, known: DecisionInput) -> bool:
+def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
     """A restart has restored its channel from a former primary: a power cut can undo the removal of a channel."""
     channels = primary.reading.channels if primary.reading is not None and primary.has_restarted else ()
     sources = {channel.source for channel in channels}  # Also of a left-over channel, which the start has started.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from services.recovery.core.cluster.conditions import has_restored_channel
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
@@ -45,12 +44,13 @@ def upstream_calls(known: DecisionInput) -> Iterator[Action]:
     """Yield a call for each member whose upstreams are not those of its role, the primary first.
 
     A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.
-    A restored channel of the primary is removed before: see `Cluster.is_stray_source`.
+    A restored channel of the primary is removed before: see `Cluster.may_import`.
     """
     upstreams, primary = known.cluster.upstreams, known.primary
     for server in (primary, *known.cluster.responding) if upstreams else ():
-        if server.role is Role.DEPOSED or (server is primary and has_restored_channel(primary, known)):
+        if server.reading is None or server.role is Role.DEPOSED:
             continue
-        if server.reading is not None and upstream_steps(server.reading, upstreams, is_primary=server is primary):
+        is_ready = server is not primary or known.cluster.may_import(server.reading)
+        if is_ready and upstream_steps(server.reading, upstreams, is_primary=server is primary):
             reason = "its upstreams differ from the record"
             yield known.action(Row.DRIFT, RecoveryKind.UPSTREAM, server.key, reason, primary.key)

@@ -242,7 +242,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
     yield from _repoint(run, last)
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))
-    if promoted is not None or not any(map(run.cluster.is_stray_source, run.successor.sources)):
+    if promoted is not None or run.cluster.may_import(run.successor):
         yield from _settle(run, upstreams)
 
     is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication
