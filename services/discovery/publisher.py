@@ -84,15 +84,16 @@ class Publisher:
         if not delta:
             return
         clusters = {instance.cluster_id for instance in chain(delta.changed.values(), delta.renewed.values())}
-        quiet = delta.is_quiet and not delta.changed_clusters and self._held.can_wait(delta)
-        if quiet and all(map(self._topology.is_healthy, clusters)):
+        is_quiet = delta.is_quiet
+        can_wait = is_quiet and not delta.changed_clusters and self._held.can_wait(delta)
+        if can_wait and all(map(self._topology.is_healthy, clusters)):
             self._held.hold(delta)
         else:
             self._pending.add(self._held.release(sorted(clusters), self._topology.instances))
             self._pending.add(delta)
         if kept := self._worth_saving(delta):
             self._store.save(kept, urgent=urgent)
-        if not delta.is_quiet and (events := self._chronicle.note(delta, self._clock.utc_now())):
+        if not is_quiet and (events := self._chronicle.note(delta, self._clock.utc_now())):
             self._store.note(events)
         if delta.removed:
             self._store.remove(delta.removed)
@@ -102,7 +103,7 @@ class Publisher:
                 self._saved_aliases[cluster_id] = alias
                 self._store.save_alias(cluster_id, alias)
         now_s = asyncio.get_running_loop().time()
-        soon = not delta.is_quiet and (urgent or delta.changed_clusters or delta.removed)
+        soon = not is_quiet and (urgent or delta.changed_clusters or delta.removed)
         pause_s = PAUSE_S if now_s - self._flushes_s[0] > 1 else BUSY_PAUSE_S
         self._flush_at(self._flushes_s[-1] + pause_s if soon else now_s + GATHER_S, now_s)
 
@@ -129,7 +130,8 @@ class Publisher:
             if (key in delta.changed and (key not in delta.moved or not instance.channels))
             or self._saved_ns.get(key, due_ns) <= due_ns
         ]
-        self._saved_ns.update((instance.key, now_ns) for instance in kept)
+        for instance in kept:
+            self._saved_ns[instance.key] = now_ns
         for key in delta.removed:
             self._saved_ns.pop(key, None)
         return kept

@@ -219,6 +219,11 @@ class Analyst:
     def clusters_due(self) -> int:
         return self._reviewer.due
 
+    @property
+    def check_count(self) -> int:
+        """How often all checks of a cluster have run."""
+        return self._reviewer.check_count
+
     def note_doubts(self) -> None:
         """Schedule a review of the clusters on which nodes may disagree."""
         self._reviewer.note_doubts(self._kinds())

@@ -253,6 +253,10 @@ class Conditions:
         self._transitions: dict[Claim, tuple[int, datetime]] = {}
         self._unproven_since: dict[Claim, datetime] = {}
 
+    @property
+    def are_true(self) -> bool:
+        return {condition.status for condition in self.current} == {pb.Condition.STATUS_TRUE}
+
     def update(
         self, view: ClusterView, findings: Iterable[Reported], accepted: Mapping[InstanceKey, str], *, stale: bool
     ) -> bool:

@@ -3,6 +3,9 @@
 A cluster is checked when one of its servers, a registry entry, a recovery or the cluster itself has changed, while
 nodes may disagree about it, and in turn when it has new readings. The text of a notice may differ at each check, such
 as the current lag. Only its start and its end count as changes.
+
+New readings of a cluster whose conditions are all true nearly always prove what the last ones did. Then only their
+positions are compared, and the other checks do not run.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ from services.shared.topology.snapshot import Cluster
 
 _DURATION: Final = re.compile(r"\b[\d.]{1,20} (?:ms|s|min|h)\b")
 _CHECKS: Final = tuple((kind, PROBLEMS[kind].check) for kind in NoticeKind)
+_OF_POSITIONS: Final = (NoticeKind.REPLICA_BROKEN, NoticeKind.REPLICA_LAGS, NoticeKind.ERRANT_TRANSACTIONS)
+"""The notices that can begin through new positions alone, while all conditions are true."""
 
 
 def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
@@ -58,6 +63,16 @@ def reported_notices(view: ClusterView, limits: AnalysisLimits) -> list[Notice]:
     """Return the notices of a cluster, except those about servers that are ignored."""
     hidden = {server.key for server in view.in_order() if limits.ignoring(server.key.host)}
     return [notice for notice in check_cluster(view) if notice.instance not in hidden] if view.instances else []
+
+
+def _outcome_of_readings(view: ClusterView) -> object:
+    """Return all that times and positions contribute to the checks of a cluster whose conditions are true."""
+    return (
+        [server.reading.last_check_valid for server in view.in_order()],
+        {key: progress.outcome for key, progress in view.context.progress.items()},
+        [seen for kind in _OF_POSITIONS for seen in PROBLEMS[kind].check(view)],
+        view.context.disagreements,
+    )
 
 
 def _is_in_downtime(instance: Instance | None, now: datetime) -> bool:
@@ -133,10 +148,16 @@ def _by_instance(notices: Iterable[Notice]) -> Mapping[InstanceKey, tuple[Notice
 
 _MOVED_PER_SECOND: Final = 100
 """Servers whose new positions are compared each second: as many as discovery sends readings of healthy clusters."""
+_MOST_SKIPPED: Final = 10
+"""After this many reviews of positions alone, all checks run again, in case another one depends on positions."""
 
 
 class Reviewer:
-    """Keeps the notices and conditions of one topology up to date."""
+    """Keeps the notices and conditions of one topology up to date.
+
+    Attributes:
+        check_count: How often all checks of a cluster have run.
+    """
 
     def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVerdicts, verdicts: Verdicts) -> None:
         """Create a reviewer without notices. It reads the parts of the analyst but does not change them."""
@@ -145,18 +166,21 @@ class Reviewer:
         self._peers = peers
         self._verdicts = verdicts
         self._recoveries: dict[str, dict[str, EndedRecovery]] = {}
-        self._due: OrderedDict[str, None] = OrderedDict()
+        self._due: OrderedDict[str, bool] = OrderedDict()  # Whether more than times and positions has changed.
         self._moved: dict[str, None] = {}  # Clusters with new readings since their last check.
+        self._outcomes: dict[str, tuple[object, int]] = {}
+        """For clusters in which only readings are new: their outcome at the last check, and the reviews since."""
         self._progress: dict[str, dict[InstanceKey, Progress]] = {}
         self._conditions: defaultdict[str, Conditions] = defaultdict(Conditions)
         self._stale = False
         self.notices = Notices()
+        self.check_count = 0
 
     def note(self, keys: Iterable[InstanceKey], clusters: Iterable[str] = ()) -> None:
         """Schedule a check of the clusters of these instances, and of these clusters."""
         instances = self._view.instances
-        self._due.update((instances[key].cluster_id, None) for key in sorted(keys) if key in instances)
-        self._due.update(dict.fromkeys(sorted(clusters)))
+        self._due.update((instances[key].cluster_id, True) for key in sorted(keys) if key in instances)
+        self._due.update(dict.fromkeys(sorted(clusters), True))
 
     def note_urgent(self, keys: Collection[InstanceKey]) -> None:
         """Schedule a check of the clusters of these instances before all others."""
@@ -171,7 +195,7 @@ class Reviewer:
     def note_time(self, now: datetime, *, stale: bool) -> None:
         """Schedule the checks of clusters whose conditions change with time; `stale`: discovery is silent."""
         self._due.update(
-            (cluster_id, None)
+            (cluster_id, True)
             for cluster_id, conditions in self._conditions.items()
             if stale is not self._stale or (conditions.alarm_time is not None and conditions.alarm_time <= now)
         )
@@ -186,7 +210,7 @@ class Reviewer:
     def take_recoveries(self, recoveries: Iterable[EndedRecovery]) -> None:
         for recovery in recoveries:
             self._recoveries.setdefault(recovery.cluster_id, {})[recovery.recovery_id] = recovery
-            self._due[recovery.cluster_id] = None
+            self._due[recovery.cluster_id] = True
 
     @property
     def due(self) -> int:
@@ -203,7 +227,7 @@ class Reviewer:
             cluster_id = next(iter(self._moved))
             remaining -= len(self._view.members(cluster_id))
             del self._moved[cluster_id]
-            self._due[cluster_id] = None
+            self._due.setdefault(cluster_id, False)
         doubted = {key for key, kind in judged.items() if kind.actionable} | set(self._peers.instances())
         self.note(doubted)
 
@@ -219,9 +243,14 @@ class Reviewer:
         changed: set[InstanceKey] = set()
         clusters = []
         while self._due and most > 0:
-            cluster_id, _ = self._due.popitem(last=False)
+            cluster_id, has_changed = self._due.popitem(last=False)
             view = self.view_of(cluster_id, findings, limits, now)
             most -= len(view.instances)
+            if has_changed or not view.instances:
+                self._outcomes.pop(cluster_id, None)
+            elif self._proves_the_same(cluster_id, view):
+                continue
+            self.check_count += 1
             changed |= self.notices.take(cluster_id, reported_notices(view, limits), now)
             if not view.instances:
                 del self._progress[cluster_id]
@@ -235,6 +264,16 @@ class Reviewer:
             if conditions.update(view, reported, accepted, stale=self._stale):
                 clusters.append(ClusterConditions(cluster_id=cluster_id, conditions=conditions.current))
         return changed, clusters
+
+    def _proves_the_same(self, cluster_id: str, view: ClusterView) -> bool:
+        """Record the outcome of new readings; return whether the last check of their cluster still stands."""
+        before = self._outcomes.pop(cluster_id, None)
+        if cluster_id not in self._conditions or not self._conditions[cluster_id].are_true:
+            return False
+        outcome = _outcome_of_readings(view)
+        skipped_count = before[1] + 1 if before is not None and before[0] == outcome else 0
+        self._outcomes[cluster_id] = outcome, skipped_count % (_MOST_SKIPPED + 1)
+        return 0 < skipped_count <= _MOST_SKIPPED
 
     def view_of(
         self, cluster_id: str, findings: Mapping[InstanceKey, Finding], limits: AnalysisLimits, now: datetime

@@ -76,6 +76,12 @@ class Progress:
     covered: Pursuit = field(default_factory=Pursuit)
     extra: str = ""
 
+    @property
+    def outcome(self) -> object:
+        """What it proves, without the marks: the same value for as long as a replica keeps up."""
+        links = {source: (link.received.in_time, link.applied.in_time) for source, link in self.links.items()}
+        return links, self.covered.in_time, self.extra
+
 
 Lookup = Callable[[InstanceKey], Instance | None]
 

@@ -87,10 +87,10 @@ _channel_placed = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_POSI
 _instance_essence = _all_but(Instance, *_OWN_RENEWED, *_OWN_PROGRESS)
 _channel_kept = _all_but(ReplicationChannel, *_CHANNEL_RENEWED)
 _channel_essence = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_PROGRESS)
-_instance_shown = _all_but(Instance, *_OWN_RENEWED, *_OWN_DERIVED)
-_channel_shown = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, "query_lag")
-_instance_shown_placed = _all_but(Instance, *_OWN_RENEWED, *_OWN_DERIVED, *_POSITIONS)
-_channel_shown_placed = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_POSITIONS, "query_lag")
+_instance_shown = _all_but(Instance, *_OWN_RENEWED, *_OWN_DERIVED, *_POSITIONS)
+_channel_shown = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_POSITIONS, "query_lag")
+_instance_positions = attrgetter(*(name for name in _POSITIONS if name != "channels"))
+_channel_positions = attrgetter(*_CHANNEL_POSITIONS)
 _semi_sync_shown = _all_but(SemiSync, "read_time", "priority")
 _reading_kept = _all_but(Reading, *_READING_RENEWED)
 _reading_essence = attrgetter("last_check_valid", "partial_success", "error_number", "failure_kind", "slow", "outdated")
@@ -118,15 +118,17 @@ def has_only_moved(old: Instance, new: Instance) -> bool:
     return moved and all(map(_has_similar_lag, old.channels, new.channels))
 
 
-def shows_the_same(known: Instance, seen: Instance) -> bool:
-    """Return whether a probe result matches the known instance, except for times."""
-    return _are_same(known, seen, _instance_shown, _semi_sync_shown, _channel_shown)
+def shows_same_shape(known: Instance, seen: Instance) -> bool:
+    """Return whether a probe result matches the known instance, except for times, positions and a lag below 1 s."""
+    is_same = _are_same(known, seen, _instance_shown, _semi_sync_shown, _channel_shown)
+    return is_same and all(map(_has_similar_lag, known.channels, seen.channels))
 
 
 def shows_new_positions(known: Instance, seen: Instance) -> bool:
-    """Return whether a probe result matches the known instance, except for positions and a lag below 1 s."""
-    moved = _are_same(known, seen, _instance_shown_placed, _semi_sync_shown, _channel_shown_placed)
-    return moved and all(map(_has_similar_lag, known.channels, seen.channels))
+    """Return whether a probe result has other positions than the known instance."""
+    if _instance_positions(known) != _instance_positions(seen):
+        return True
+    return list(map(_channel_positions, known.channels)) != list(map(_channel_positions, seen.channels))
 
 
 def _are_same(one: Instance, other: Instance, facts: _Getter, semi_sync: _Getter, channel: _Getter) -> bool:
@@ -134,7 +136,7 @@ def _are_same(one: Instance, other: Instance, facts: _Getter, semi_sync: _Getter
     return (
         facts(one) == facts(other)
         and semi_sync(one.semi_sync) == semi_sync(other.semi_sync)
-        and [channel(value) for value in one.channels] == [channel(value) for value in other.channels]
+        and list(map(channel, one.channels)) == list(map(channel, other.channels))
     )
 
 

@@ -136,7 +136,7 @@ class Comparison:
             return NOTHING_ERRANT
         sources = [self._graph.get(key) for key in keys]
         covered = [source for source in sources if source is not None and _is_covered(instance, source)]
-        if len(covered) == len(sources) and not logged_alone(instance, covered):
+        if len(covered) == len(sources) and not (instance.flavor is Flavor.MARIADB and logged_alone(instance, covered)):
             self._doubtful.discard(instance.key)
             return NOTHING_ERRANT  # True in either order of probes; the usual case.
         self._doubtful.add(instance.key)
@@ -157,7 +157,7 @@ class Comparison:
     def concerned(self, source: Instance, newer: Instance) -> AbstractSet[InstanceKey]:
         """Return the replicas whose errant transactions may change with a newer reading of this instance."""
         replicas = self._graph.replicas(source.key)
-        if newer.flavor is not Flavor.MYSQL or _others_of(source) != _others_of(newer):
+        if not replicas or newer.flavor is not Flavor.MYSQL or _others_of(source) != _others_of(newer):
             return replicas
         return replicas & self._doubtful  # Only its own transactions have changed.
 

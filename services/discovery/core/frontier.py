@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from itertools import filterfalse
 from typing import Final
 
 from services.discovery.core.model import EndpointIgnored, ProbeFailure
@@ -336,14 +337,10 @@ class Frontier:
     def ahead(self, instance: Instance, now_ns: int) -> list[InstanceKey]:
         """Return the endpoints that an instance refers to and that must be probed next."""
         begun_ns = self._begun_ns.setdefault(instance.cluster_id, now_ns)
-        neighbours = self._topology.neighbours(instance.key)
-        if all(map(self.is_followed, neighbours)) or not self._is_anchored(instance):
+        unfollowed = [key for key in self._unknown_neighbours(instance) if key not in self._unseen]
+        if not unfollowed or not self._is_anchored(instance):
             return []
-        unknown = [
-            key
-            for key in neighbours
-            if not self.is_followed(key) and not self._refuse(key, self._why_not_followed(key, instance))
-        ]
+        unknown = [key for key in unfollowed if not self._refuse(key, self._why_not_followed(key, instance))]
         allowed = self._forgotten.allowed(unknown, now_ns)
         room = max(MOST_OF_CLUSTER - self._brought_in[instance.cluster_id], 0)
         for key in allowed[room:]:
@@ -359,12 +356,15 @@ class Frontier:
     def unread(self, instance: Instance, failures: Mapping[InstanceKey, ProbeFailure]) -> tuple[UnreadEndpoint, ...]:
         """Return the endpoints that an instance names, and at which no instance is known."""
         unread = []
-        for key in self._topology.neighbours(instance.key):
-            if key not in self._topology.instances and not self._is_further(key):
+        for key in self._unknown_neighbours(instance):
+            if not self._is_further(key):
                 reason = failures[key].problem if key in failures else self._refused.get(key, "")
                 excluded = self._filters.excludes(key, instance) or reason.startswith(_BY_ACCOUNT)
                 unread.append(UnreadEndpoint(key, reason, excluded))
         return tuple(unread)
+
+    def _unknown_neighbours(self, instance: Instance) -> Iterable[InstanceKey]:
+        return filterfalse(self._topology.instances.__contains__, self._topology.neighbours(instance.key))
 
     def is_seed(self, key: InstanceKey) -> bool:
         return key in self._seeds

@@ -338,7 +338,7 @@ class ProbePools:
         if pool is None:
             return []
         self._taken[pool] -= 1
-        return self._admit(pool)
+        return self._admit(pool) if self._waiting else []
 
     def _admit(self, pool: Pool) -> list[InstanceKey]:
         admitted: list[InstanceKey] = []

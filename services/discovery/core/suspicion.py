@@ -208,12 +208,12 @@ def suspects(old: Instance | None, new: Instance) -> dict[InstanceKey, Suspicion
         return causes
     if new.reading.has_failed and not old.reading.has_failed:
         causes[new.key] = SuspicionCause.FAILED
-    silent_before = {channel.source for channel in old.channels if is_silent(channel)}
-    for channel in new.channels:
-        if is_silent(channel) and channel.source not in silent_before:
+    for channel in filter(is_silent, new.channels):
+        if not any(is_silent(before) for before in old.channels if before.source == channel.source):
             causes[channel.source] = SuspicionCause.HEARTBEAT_OVERDUE
-    for source in new.sources:
-        if receives_from(old, source) and not receives_from(new, source) and _has_lost(new, source):
+    for source in [channel.source for channel in new.channels if channel.io_state is not ThreadState.ON]:
+        has_ended = source in new.sources and receives_from(old, source) and not receives_from(new, source)
+        if has_ended and _has_lost(new, source):
             causes[source] = SuspicionCause.REPLICA_LOST_SOURCE
     return causes
 

@@ -19,7 +19,7 @@ from services.discovery.core.change import (
     is_reading_update,
     is_urgent,
     shows_new_positions,
-    shows_the_same,
+    shows_same_shape,
 )
 from services.discovery.core.classification import Annotations, Classification, Classifiers
 from services.discovery.core.clusters import Clusters
@@ -47,7 +47,7 @@ from services.shared.registry.items import FLEET, Registry, scopes_of
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
-from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
+from services.shared.topology.reading_update import with_age, with_reading_of
 from services.shared.topology.role import Role
 from services.shared.topology.server import GreyState
 from services.shared.topology.snapshot import Cluster
@@ -56,6 +56,7 @@ from services.shared.topology.value import altered
 MOST_EXPIRED: Final = 1000
 """Maximum number of readings that are invalidated at once. After a pause of the process, such as a suspended machine,
 all are outdated, but new probes finish before that many changes could be sent."""
+_NO_TREND: Final = LatencyTrend()
 
 
 class Topology:
@@ -135,7 +136,7 @@ class Topology:
             self._peers[key] = result.peer
             self._note_where(key)
         if result.depth is not ProbeDepth.FULL:  # A full probe reads more, possibly over a new connection.
-            self._trends[key] = self._trends.get(key, LatencyTrend()).after(result.latency)
+            self._trends[key] = self._trends.get(key, _NO_TREND).after(result.latency)
         slow = result.latency > self._limits.slow
         gaps = (*result.gaps, *self._annotations.gaps(key))
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
@@ -144,15 +145,11 @@ class Topology:
             self._setbacks[key] = setback_of(old, result.outcome, self.replicas(key), now, primary=primary)
             return self._update(result.outcome, now, reading)
         known = self._as_recent(old)
-        if same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading):
-            delta = None
-            if shows_the_same(known, result.outcome):
-                delta = self._renew(known, with_times_of(known, result.outcome, reading), moved=False)
-            elif shows_new_positions(known, result.outcome):
-                newer = with_positions_of(with_times_of(known, result.outcome, reading), result.outcome)
-                delta = self._renew(known, newer, moved=True)
-            if delta is not None:
-                return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))
+        is_routine = same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading)
+        if is_routine and shows_same_shape(known, result.outcome):
+            newer = with_reading_of(known, result.outcome, reading)
+            delta = self._renew(known, newer, moved=shows_new_positions(known, newer))
+            return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))
         return self._update(result.outcome, now, reading)
 
     def clear_setback(self, key: InstanceKey, now: datetime) -> Delta:

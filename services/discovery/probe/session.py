@@ -6,7 +6,7 @@ import errno
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.convert import instance_to_bytes
@@ -47,7 +47,7 @@ from services.shared.mysql.errors import (
     StatementFailed,
 )
 from services.shared.mysql.read_only import read_only_of
-from services.shared.mysql.replication_status import ContactTimes
+from services.shared.mysql.replication_status import ContactTimes, differ_only_in_positions
 from services.shared.mysql.results import Columns, LazyRows
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -258,8 +258,8 @@ class Session:
         static = rows["static"][0] if "static" in rows else None
         if static is not None and self._last.server_uuid != observe.server_uuid(self.key, static):
             self._last = Instance(self.key)
-        deep = static is not None
-        seen = self._observed(dialect, rows, deep=deep)
+        deep, now = static is not None, self._clock.utc_now()
+        seen = self._observed(dialect, rows, now)
         unnamed = unnamed_replicas(rows.get("replicas")) or ("replicas" in self._gaps and deep)
         read = rows.keys() | self._gaps.keys()
         asked = further_statements(
@@ -277,20 +277,20 @@ class Session:
         cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
-        further = self._run(connection, asked) if asked else {}
+        further, now = (self._run(connection, asked), self._clock.utc_now()) if asked else ({}, now)
         events = further.pop("binlog_events", ())
         first_events = further.pop("binlog_head", ()) if "binlog_head" in asked else None
         activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
         if further:
             rows |= further
-            seen = self._observed(dialect, rows, deep=deep)
+            seen = self._observed(dialect, rows, now)
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
         seen = with_state_before_writes(self._last, seen, first_events)
-        now = self._clock.utc_now()
         seen = self._commits.observe(self._last, self._writes.observe(seen, events, now), cause, activity, now)
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
-        if _size_without_sets(rows, seen) > _MAX_BYTES // 4:
+        size = sum([len(result.raw) for result in rows.values()])
+        if size > _MAX_BYTES // 4 and size - _size_of_sets(seen) > _MAX_BYTES // 4:
             _check_size(seen)
         self._rows |= {name: result for name, result in rows.items() if name in _KEPT}
         self._last = seen
@@ -337,21 +337,24 @@ class Session:
         changed = replicas is not before and list(replicas) != list(before)
         return bool(replicas) and (changed or any(report.idle for report in self._last.replica_reports))
 
-    def _observed(self, dialect: Dialect, rows: dict[str, LazyRows], *, deep: bool) -> Instance:
-        """Return the instance from rows; unchanged rows are not parsed again."""
+    def _observed(self, dialect: Dialect, rows: Mapping[str, LazyRows], now: datetime) -> Instance:
+        """Return the instance from rows. Except in a full probe, what has not changed is not converted again."""
+        before = self._rows
         given: dict[str, Sequence[Row] | None] = dict(rows)
-        if not deep:
+        given.pop("commit_waits", None)
+        del given["dynamic"]
+        static = given.pop("static", None)
+        if static is None:
             for name in _COMPARED & rows.keys():
-                if rows[name] is self._rows.get(name):
-                    given[name] = None
-            if any(given.get(name) is not None for name in _ABOUT_REPLICAS):
-                given |= {name: rows.get(name, self._rows.get(name)) for name in _ABOUT_REPLICAS}
-        static, dynamic = rows.get("static"), rows["dynamic"]
-        given |= {"static": None, "dynamic": None}
-        named = {name: result for name, result in given.items() if name not in ("static", "dynamic", "commit_waits")}
-        probe_rows = observe.ProbeRows(dynamic[0], static=None if static is None else static[0], **named)
+                if rows[name] is before.get(name):
+                    del given[name]
+            if not _ABOUT_REPLICAS.isdisjoint(given):
+                given |= {name: rows.get(name, before.get(name)) for name in _ABOUT_REPLICAS}
+            if "replication" in given and differ_only_in_positions(before.get("replication", ()), rows["replication"]):
+                given["positions"] = given.pop("replication")
+        probe_rows = observe.ProbeRows(rows["dynamic"][0], static=None if static is None else static[0], **given)
         signs = None if dialect.names_transactions else self._signs
-        return observe.observe(self._last, dialect.flavor, probe_rows, self._clock.utc_now(), signs)
+        return observe.observe(self._last, dialect.flavor, probe_rows, now, signs)
 
     def _run(self, connection: MysqlConnection, statements: Mapping[str, str]) -> dict[str, LazyRows]:
         """Run statements in as few round trips as possible; one that the server rejects is omitted from now on."""
@@ -372,14 +375,14 @@ class Session:
                 if refused in MANDATORY:
                     raise self._with_remedy(error, refused, partial=bool(rows or results)) from None
                 self._note_refused(refused, error)
-                del left[refused]
-            rows |= dict(zip(names, results, strict=False))
-            left = {name: left[name] for name in names[len(results) :] if name in left}
+                names.remove(refused)
+            rows.update(zip(names, results, strict=False))
+            left = {name: left[name] for name in names[len(results) :]}
         return rows
 
-    def _allowed(self, statements: Mapping[str, str]) -> dict[str, str]:
+    def _allowed(self, statements: Mapping[str, str]) -> Mapping[str, str]:
         omitted = _NEED_STATUS.union(self._gaps) if self._status_hangs else self._gaps
-        return {name: sql for name, sql in statements.items() if name not in omitted}
+        return {name: sql for name, sql in statements.items() if name not in omitted} if omitted else statements
 
     @property
     def _status_hangs(self) -> bool:
@@ -449,9 +452,7 @@ def _check_size(seen: Instance) -> None:
         raise ValueError(f"{size} bytes without the GTID sets exceed the limit of {_MAX_BYTES}")
 
 
-def _size_without_sets(rows: Mapping[str, LazyRows], seen: Instance) -> int:
-    """Return about how many bytes a server has sent about itself, except for GTID sets, which each channel repeats."""
-    sets = len(seen.executed_gtid_set) * (1 + len(seen.channels)) + sum(
-        len(channel.received_gtid_set) for channel in seen.channels
-    )
-    return sum(len(row.raw) for row in rows.values()) - sets
+def _size_of_sets(seen: Instance) -> int:
+    """Return about how many bytes of a server's response were GTID sets; each channel repeats the executed one."""
+    received = sum(len(channel.received_gtid_set) for channel in seen.channels)
+    return len(seen.executed_gtid_set) * (1 + len(seen.channels)) + received

@@ -113,6 +113,8 @@ def lost_own(server: Instance, primary: Instance) -> str:
     A replica skips events with its own server ID, so it would replicate without an error and never get their rows.
     MariaDB keeps only the last GTID of each writer, so its range may begin too early.
     """
+    if server.flavor is Flavor.MYSQL and server.server_uuid.lower() not in primary.executed_gtid_set.lower():
+        return ""  # Nearly always, and neither set needs to be parsed.
     has, upstream = _executed(server), _executed(primary)
     if isinstance(has, MysqlGtidSet) and isinstance(upstream, MysqlGtidSet):
         return str(upstream.only_uuids([server.server_uuid]) - has)

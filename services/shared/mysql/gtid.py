@@ -281,7 +281,7 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
         return ",".join(":".join(written) for written in parts.values())
 
 
-_SETS: Final = RecentTexts[Any](100_000_000, per_character=4)
+_SETS: Final = RecentTexts[Any](100_000_000, per_character=4, most_entries=5_000)
 
 
 class MariadbGtidSet(_GtidMap[int]):

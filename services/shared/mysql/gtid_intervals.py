@@ -119,15 +119,18 @@ _ENTRY: Final = 500
 class RecentTexts(Generic[Value]):
     """A thread-safe cache of values by the text from which they were parsed; its size is measured in bytes."""
 
-    def __init__(self, capacity: int, per_character: int) -> None:
+    def __init__(self, capacity: int, per_character: int, most_entries: int) -> None:
         """Create an empty cache.
 
         Args:
             capacity: Number of bytes after which old entries are dropped; at most twice as much is used.
             per_character: Memory for text and value, in bytes per character of the text.
+            most_entries: The same limit for the number of entries. Each reading of a busy server has a new text, and
+                short ones alone would fill a capacity that is meant for sets of megabytes.
         """
         self._capacity = capacity
         self._per_character = per_character
+        self._most_entries = most_entries
         self._size = 0
         self._newer: dict[str, Value] = {}
         self._older: dict[str, Value] = {}
@@ -141,7 +144,7 @@ class RecentTexts(Generic[Value]):
     def put(self, text: str, value: Value) -> None:
         size = len(text) * self._per_character + _ENTRY
         self._size += size
-        if self._size > self._capacity:
+        if self._size > self._capacity or len(self._newer) >= self._most_entries:
             self._older, self._newer, self._size = self._newer, {}, size
         self._newer[text] = value
 
@@ -164,9 +167,11 @@ MOST_INTERVALS: Final = 100_000
 would stop a process for seconds. Servers have some hundred where appliers do not keep the order of commits."""
 MOST_SERVERS: Final = 50_000
 """Server UUIDs in one set."""
-_CHECKED: Final = RecentTexts[str](80_000_000, per_character=1)
+_CHECKED: Final = RecentTexts[str](80_000_000, per_character=1, most_entries=2 * MOST_SERVERS)
 """Validated parts of long texts, shared as one string by all sets."""
-_PARTS: Final = RecentTexts[tuple[tuple[tuple[str, str], Intervals], ...]](64_000_000, per_character=13)
+_PARTS: Final = RecentTexts[tuple[tuple[tuple[str, str], Intervals], ...]](
+    64_000_000, per_character=13, most_entries=10_000
+)
 
 
 class GtidFormatError(ValueError):

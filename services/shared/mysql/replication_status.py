@@ -60,6 +60,18 @@ _UUID_LENGTH: Final = 36
 _CENTURY_S: Final = 100 * 365 * 86400
 _IO_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF, "connecting": ThreadState.CONNECTING}
 _SQL_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF}
+_WITHOUT_PROGRESS: Final = dict.fromkeys((
+    # Read by `_positions`.
+    "Source_Log_File", "Read_Source_Log_Pos", "Relay_Source_Log_File", "Exec_Source_Log_Pos", "Seconds_Behind_Source",
+    "Master_Log_File", "Read_Master_Log_Pos", "Relay_Master_Log_File", "Exec_Master_Log_Pos", "Seconds_Behind_Master",
+    "SQL_Remaining_Delay", "Retrieved_Gtid_Set", "Gtid_IO_Pos", "Slave_received_heartbeats",
+    # No part of a channel.
+    "Relay_Log_File", "Relay_Log_Pos", "Relay_Log_Space", "Executed_Gtid_Set", "Gtid_Slave_Pos", "Executed_log_entries",
+    "Replica_IO_State", "Replica_SQL_Running_State", "Slave_IO_State", "Slave_SQL_State", "Slave_SQL_Running_State",
+    "Slave_DDL_Groups", "Slave_Non_Transactional_Groups", "Slave_Transactional_Groups",
+    "Master_last_event_time", "Slave_last_event_time", "Master_Slave_time_diff",
+))  # fmt: skip
+"""Blanks the columns of the replication status that change while a channel replicates."""
 
 
 def reported_span(seconds: float) -> timedelta:
@@ -86,6 +98,20 @@ def channels_from_rows(rows: Sequence[Row]) -> tuple[ReplicationChannel, ...]:
     channels = (_channel(row) for row in rows if _renamed(row, "Source_Host") and _number(_renamed(row, "Source_Port")))
     others = (channel for channel in channels if channel.name != RESCUE_CHANNEL)
     return tuple(sorted(others, key=lambda channel: channel.name))
+
+
+def differ_only_in_positions(before: Sequence[Row], after: Sequence[Row]) -> bool:
+    """Return whether two results of the replication status show the same channels, except for positions and lag."""
+    return [{**row, **_WITHOUT_PROGRESS} for row in before] == [{**row, **_WITHOUT_PROGRESS} for row in after]
+
+
+def with_positions(channels: Iterable[ReplicationChannel], rows: Iterable[Row]) -> tuple[ReplicationChannel, ...]:
+    """Return channels at the positions of a newer replication status, for which `differ_only_in_positions` holds.
+
+    As after `channels_from_rows`, their last contact is unknown.
+    """
+    by_name = {_channel_name(row): row for row in rows}
+    return tuple([altered(channel, **_positions(by_name[channel.name])) for channel in channels])
 
 
 def rescue_channel_from_rows(rows: Sequence[Row]) -> ReplicationChannel | None:
@@ -150,10 +176,9 @@ def _with_heartbeat(channel: ReplicationChannel, row: Row | None, now: datetime)
 
 
 def _channel(row: Row) -> ReplicationChannel:
-    lag = _renamed(row, "Seconds_Behind_Source")
     using_gtid = _text(row.get("Using_Gtid"))
     return ReplicationChannel(
-        name=_text(row.get("Channel_Name") or row.get("Connection_name")),
+        name=_channel_name(row),
         source=InstanceKey.reported(_text(_renamed(row, "Source_Host")), _number(_renamed(row, "Source_Port"))),
         source_uuid=_text(_renamed(row, "Source_UUID")).lower()[:_UUID_LENGTH],
         source_server_id=_number(row.get("Master_Server_Id")) if using_gtid else 0,
@@ -164,18 +189,33 @@ def _channel(row: Row) -> ReplicationChannel:
         io_error=_text(row.get("Last_IO_Error"))[:LONGEST_TEXT],
         sql_errno=_number(row.get("Last_SQL_Errno")),
         sql_error=_text(row.get("Last_SQL_Error"))[:LONGEST_TEXT],
-        lag=None if lag is None else reported_span(int(lag)),
         sql_delay=reported_span(_number(row.get("SQL_Delay"))),
-        remaining_delay=_period(row.get("SQL_Remaining_Delay")),
         gtid_positioning=_number(row.get("Auto_Position")) == 1 or using_gtid.lower() not in ("", "no"),
         using_gtid=using_gtid,
-        received_gtid_set=_without_space(row.get("Retrieved_Gtid_Set") or row.get("Gtid_IO_Pos")),
-        read_position=_position(_renamed(row, "Source_Log_File"), _renamed(row, "Read_Source_Log_Pos")),
-        executed_position=_position(_renamed(row, "Relay_Source_Log_File"), _renamed(row, "Exec_Source_Log_Pos")),
         heartbeat_period=_period(row.get("Slave_heartbeat_period")),
-        received_heartbeat_count=_count(row.get("Slave_received_heartbeats")),
         tls=_text(_renamed(row, "Source_SSL_Allowed")).lower() == "yes",
+        **_positions(row),
     )
+
+
+def _channel_name(row: Row) -> str:
+    return str(row.get("Channel_Name") or row.get("Connection_name") or "")
+
+
+def _positions(row: Row) -> dict[str, Any]:
+    """Return the fields of a channel that change while it replicates."""
+    lag = _renamed(row, "Seconds_Behind_Source")
+    return {
+        "lag": None if lag is None else reported_span(int(lag)),
+        "remaining_delay": _period(row.get("SQL_Remaining_Delay")),
+        "received_gtid_set": _without_space(row.get("Retrieved_Gtid_Set") or row.get("Gtid_IO_Pos")),
+        "read_position": _position(_renamed(row, "Source_Log_File"), _renamed(row, "Read_Source_Log_Pos")),
+        "executed_position": _position(_renamed(row, "Relay_Source_Log_File"), _renamed(row, "Exec_Source_Log_Pos")),
+        "received_heartbeat_count": _count(row.get("Slave_received_heartbeats")),
+        "last_heartbeat_time": None,
+        "heartbeat_age": None,
+        "between_transactions": False,
+    }
 
 
 def _has_never_started(row: Row) -> bool:
@@ -221,7 +261,7 @@ def _period(value: object) -> timedelta | None:
 
 
 def _position(file: object, position: object) -> BinlogPosition | None:
-    return BinlogPosition(_text(file), _count(position) or 0) if _text(file) else None
+    return BinlogPosition(name, _count(position) or 0) if (name := _text(file)) else None
 
 
 SELECT_CONNECTIONS: Final = "SELECT * FROM performance_schema.replication_connection_configuration"

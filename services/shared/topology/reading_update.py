@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
@@ -84,72 +83,57 @@ def renewed(instance: Instance, update: ReadingUpdate) -> Instance:
         age=update.age,
         latency=update.latency,
     )
-    channels = instance.channels
-    if len(channels) == len(update.channels):
-        channels = tuple(_with_heartbeat(*pair) for pair in zip(channels, update.channels, strict=True))
-    newer = altered(
-        instance,
-        reading=reading,
-        uptime=update.uptime,
-        gtid_read_time=update.gtid_read_time,
-        binlog_position_time=update.binlog_position_time,
-        semi_sync=altered(instance.semi_sync, read_time=update.semi_sync_read_time),
-        channels=channels,
-    )
-    return newer if update.positions is None else _moved(newer, update.positions, update.positions.channels)
+    return _with_values(instance, reading, update.semi_sync_read_time, update, update.positions or instance)
 
 
-def _moved(
-    instance: Instance, positions: Positions | Instance, places: Sequence[ChannelPositions | ReplicationChannel]
-) -> Instance:  # fmt: skip
-    channels = instance.channels
-    if len(channels) == len(places):
-        channels = tuple(
-            altered(
-                channel,
-                received_gtid_set=at.received_gtid_set,
-                read_position=at.read_position,
-                executed_position=at.executed_position,
-                between_transactions=at.between_transactions,
-                lag=at.lag,
-                remaining_delay=at.remaining_delay,
-            )
-            for channel, at in zip(channels, places, strict=True)
-        )
+def with_reading_of(known: Instance, newer: Instance, reading: Reading) -> Instance:
+    """Return a known instance with the times and positions of a newer reading, which has no other differences."""
+    return _with_values(known, reading, newer.semi_sync.read_time, newer, newer)
+
+
+def _with_values(
+    known: Instance,
+    reading: Reading,
+    semi_sync_time: datetime | None,
+    times: ReadingUpdate | Instance,
+    positions: Positions | Instance,
+) -> Instance:
+    semi_sync, channels = known.semi_sync, known.channels
+    channel_times = times.channels if len(times.channels) == len(channels) else channels
+    channel_positions = positions.channels if len(positions.channels) == len(channels) else channels
     return altered(
-        instance,
+        known,
+        reading=reading,
+        uptime=times.uptime,
+        gtid_read_time=times.gtid_read_time,
+        binlog_position_time=times.binlog_position_time,
+        semi_sync=semi_sync if semi_sync.read_time == semi_sync_time else altered(semi_sync, read_time=semi_sync_time),
         executed_gtid_set=positions.executed_gtid_set,
         binlog_gtid_position=positions.binlog_gtid_position,
         binlog_position=positions.binlog_position,
         mariadb_gtid_state=positions.mariadb_gtid_state,
         connection_count=positions.connection_count,
-        channels=channels,
+        channels=tuple(map(_channel_with_values, channels, channel_times, channel_positions)),
     )
 
 
-def _with_heartbeat(channel: ReplicationChannel, update: ChannelUpdate | ReplicationChannel) -> ReplicationChannel:
-    return altered(
-        channel,
-        last_heartbeat_time=update.last_heartbeat_time,
-        heartbeat_age=update.heartbeat_age,
-        received_heartbeat_count=update.received_heartbeat_count,
-        applied_age=update.applied_age,
-    )
-
-
-def with_times_of(known: Instance, newer: Instance, reading: Reading) -> Instance:
-    """Return a known instance with the times of a newer reading, which has no other differences."""
-    semi_sync = known.semi_sync
-    if newer.semi_sync.read_time != semi_sync.read_time:
-        semi_sync = altered(semi_sync, read_time=newer.semi_sync.read_time)
+def _channel_with_values(
+    known: ReplicationChannel,
+    times: ChannelUpdate | ReplicationChannel,
+    positions: ChannelPositions | ReplicationChannel,
+) -> ReplicationChannel:
     return altered(
         known,
-        reading=reading,
-        uptime=newer.uptime,
-        gtid_read_time=newer.gtid_read_time,
-        binlog_position_time=newer.binlog_position_time,
-        semi_sync=semi_sync,
-        channels=tuple([_with_heartbeat(*pair) for pair in zip(known.channels, newer.channels, strict=True)]),
+        last_heartbeat_time=times.last_heartbeat_time,
+        heartbeat_age=times.heartbeat_age,
+        received_heartbeat_count=times.received_heartbeat_count,
+        applied_age=times.applied_age,
+        received_gtid_set=positions.received_gtid_set,
+        read_position=positions.read_position,
+        executed_position=positions.executed_position,
+        between_transactions=positions.between_transactions,
+        lag=positions.lag,
+        remaining_delay=positions.remaining_delay,
     )
 
 
@@ -173,11 +157,6 @@ def positions_of(instance: Instance) -> Positions:
             for channel in instance.channels
         ),
     )
-
-
-def with_positions_of(known: Instance, newer: Instance) -> Instance:
-    """Return a known instance at the positions that a newer reading shows."""
-    return _moved(known, newer, newer.channels)
 
 
 def reading_update_of(instance: Instance, *, moved: bool = False) -> ReadingUpdate:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -9,9 +10,10 @@ import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.model import AnalysisLimits, TopologyDelta
+from services.analysis.core.model import AnalysisLimits, TopologyDelta, TopologyProgress
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Downtime, Instance, Setback, UnreadEndpoint
+from services.shared.topology.reading_update import reading_update_of, with_age
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
     CommitWait,
@@ -108,6 +110,50 @@ def test_replica_with_more_of_the_primarys_own_gtids_is_inconsistent(analyst: An
     reasons = [untrue(analyst, now, primary(now, 7, form), replica(now, 10, applied, form)) for now in (0, 3, 9)]
     wanted = ["no-evidence pending", "errant-transactions pending", "errant-transactions"]
     assert reasons == [{"consistent": reason} for reason in wanted]
+
+
+def move(analyst: Analyst, seconds: float, *servers: Instance) -> dict[str, str]:
+    """Like `untrue`, for readings in which only times and positions are new."""
+    updates = tuple(reading_update_of(server, moved=True) for server in servers)
+    analyst.take(TopologyProgress(updates=updates), at(seconds))
+    analyst.note_doubts()
+    return untrue(analyst, seconds)
+
+
+def keeping_up(now: float, form: str) -> Instance:
+    return replica(now, written(now) - 5, written(now) - 50, form)
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_minute_of_new_positions_stays_within_its_budget_of_checks(analyst: Analyst, form: str) -> None:
+    for now in range(3):
+        untrue(analyst, now, primary(now, written(now), form), keeping_up(now, form))
+    before = analyst.check_count
+    for now in range(3, 63):
+        assert not move(analyst, now, primary(now, written(now), form), keeping_up(now, form))
+    assert 0 < analyst.check_count - before <= 6
+
+
+@pytest.mark.parametrize("form", ["mysql", "mariadb"])
+@pytest.mark.parametrize(
+    "troubled",
+    [
+        pytest.param(lambda now, form: replica(now, written(5), written(5), form), id="receives-nothing"),
+        pytest.param(lambda now, form: replica(now, written(now), written(5), form), id="applies-nothing"),
+        pytest.param(lambda now, form: replica(now, written(900), written(900), form), id="is-ahead"),
+        pytest.param(lambda _, form: with_age(keeping_up(5, form), outdated=True), id="outdated"),
+    ],
+)
+def test_new_positions_show_a_problem_as_soon_as_whole_instances(
+    analyst: Analyst, form: str, troubled: Callable[[float, str], Instance]
+) -> None:
+    reference = Analyst(AnalysisLimits())
+    untrue(analyst, 0, primary(0, written(0), form), keeping_up(0, form))
+    for now in range(25):
+        servers = primary(now, written(now), form), (keeping_up if now < 6 else troubled)(now, form)
+        reasons = untrue(reference, now, *servers)
+        assert (move(analyst, now, *servers) if now else untrue(analyst, now)) == reasons
+    assert reasons
 
 
 def test_commit_that_waits_for_acknowledgements_is_not_errant(analyst: Analyst) -> None:

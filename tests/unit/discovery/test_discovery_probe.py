@@ -15,7 +15,7 @@ from services.discovery.settings import DiscoverySettings
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns
 from services.shared.runtime import clock
-from services.shared.topology.channel import ApplierWorker
+from services.shared.topology.channel import ApplierWorker, BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
 from tests.support.mysql_stand_in import Answer, MysqlStandIn, mysql_stand_in
@@ -75,6 +75,22 @@ def test_routine_probe_is_one_round_trip() -> None:
         read(session, ProbeDepth.BURST)
     assert len(server.round_trips) == asked + 2
     assert (again.reported_replicas, again.settings) == (first.reported_replicas, first.settings)
+
+
+def test_channel_is_converted_again_only_if_more_than_its_positions_has_changed() -> None:
+    answers = Server()
+    row = {"Source_Host": "p", "Source_Port": "3306", "Channel_Name": "", "Source_Log_File": "b.000001"}
+
+    def channel_at(position: int, io_running: str) -> ReplicationChannel:
+        newer = {"Read_Source_Log_Pos": str(position), "Replica_IO_Running": io_running}
+        answers.replaced["SHOW REPLICA STATUS"] = [{**row, **newer}]
+        return read(session, ProbeDepth.ROUTINE).channels[0]
+
+    with mysql_stand_in(answers) as server, session_with(server) as session:
+        first, moved, stopped = channel_at(4, "Yes"), channel_at(90, "Yes"), channel_at(95, "No")
+    assert moved.source is first.source
+    assert (moved.read_position, moved.io_state) == (BinlogPosition("b.000001", 90), ThreadState.ON)
+    assert (stopped.read_position, stopped.io_state) == (BinlogPosition("b.000001", 95), ThreadState.OFF)
 
 
 def test_heartbeats_are_asked_of_replicas_and_of_one_that_has_just_become_one() -> None:

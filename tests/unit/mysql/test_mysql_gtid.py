@@ -13,6 +13,7 @@ from services.shared.mysql.gtid import (
     MysqlGtidSet,
     parse_gtid_set,
 )
+from services.shared.mysql.gtid_intervals import RecentTexts
 from services.shared.topology.server import Flavor
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -288,3 +289,12 @@ def test_a_hundred_thousand_intervals_take_no_quadratic_time() -> None:
 def test_the_next_gtid_follows_the_highest_untagged_one(spans: str, number: int) -> None:
     server = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
     assert MysqlGtidSet.parse(f"{server}:{spans}").next_gtid(server) == f"{server}:{number}"
+
+
+def test_short_texts_are_dropped_long_before_they_fill_the_capacity() -> None:
+    cache = RecentTexts[int](100_000_000, per_character=4, most_entries=10)
+    cache.put(B, 0)
+    for number in range(100):
+        cache.put(f"{A}:1-{number}", number)
+        assert cache.get(B) == 0
+    assert [cache.get(f"{A}:1-{number}") for number in (79, 99)] == [None, 99]
