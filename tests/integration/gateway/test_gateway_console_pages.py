@@ -188,10 +188,10 @@ async def test_timeline_shows_the_primaries_the_lag_and_the_failover(page: Page)
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".timeline .term")).to_have_text(["shop-1:3306", "shop-2:3306"])
-        await expect(page.locator(".timeline .highest")).to_have_text("at most 12 s")
+        await expect(page.locator(".timeline .highest")).to_have_text("peak 12 s")
         await expect(page.locator(".timeline .event")).to_have_attribute("href", "#/recovery/1")
         await page.get_by_role("button", name="Last day").click()
-        await expect(page.locator(".timeline .highest")).to_have_text("at most 40 s")
+        await expect(page.locator(".timeline .highest")).to_have_text("peak 40 s")
 
 
 async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folded(page: Page) -> None:

@@ -8,7 +8,7 @@ import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, isRoutine,
 import { metConditions, problem, story, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
 import { recoveryLine } from './recoveries.js';
-import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES } from './show.js';
+import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES, unbroken } from './show.js';
 import { timeline } from './timeline.js';
 import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
@@ -119,8 +119,8 @@ function tree(id, servers, cluster, selected) {
 }
 
 function edgeClass(edge, servers) {
-  const source = servers.get(edge.name)?.sources?.[0];
-  return [edge.isExtra && 'extra', source?.stopped && 'stopped'].filter(Boolean).join(' ') || 'flows';
+  const replica = servers.get(edge.name);
+  return [edge.isExtra && 'extra', (replica?.down || replica?.sources?.[0]?.stopped) && 'stopped'].filter(Boolean).join(' ') || 'flows';
 }
 
 /** Return a colour for each data centre of a cluster, always the same one. */
@@ -187,13 +187,15 @@ function details(server) {
     server.version?.replace(/-.*/, ''),
     source && (source.lag === undefined ? 'lag unknown' : source.lag > (source.delay ?? 0) ? `${span(source.lag * 1_000)} behind` : 'up to date'),
     source?.delay && `delayed ${span(source.delay * 1_000)}`,
-    server.semiSync?.source ? (server.semiSync.works ? 'semi-sync' : 'semi-sync lost') : server.semiSync?.replica && 'acknowledges',
+    server.semiSync?.source ? semiSyncOfSource(server.semiSync) : source && server.semiSync?.replica && 'acknowledges',
     source?.positions && 'no GTID',
     server.rule && `promotion: ${server.rule.replace('_', ' ')}`,
   ]
     .filter(Boolean)
     .join(' · ');
 }
+
+const semiSyncOfSource = ({ works, has, needs }) => (!works ? 'semi-sync lost' : has < needs ? `semi-sync with ${has} of ${plural(needs, 'replica')}` : 'semi-sync');
 
 /** Return whether a server is the other one or replicates from it, directly or not. */
 function isBelow(name, other, servers) {
@@ -252,7 +254,7 @@ function rehearsal({ health, primary, running, loss: outlook }) {
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
-    successor && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(successor)), ' would take over.'),
+    successor && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, unbroken(shorten(successor))), ' would take over.'),
     lossNotice(loss),
     lastPromotion(health),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),

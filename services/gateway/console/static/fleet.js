@@ -221,7 +221,7 @@ const KINDS = {
 };
 
 /** Their second server is only the primary or the source, so an arrow would suggest a move. */
-const WITHOUT_MOVE = ['former_primary', 'stopped_replica', 'upstream'];
+const WITHOUT_MOVE = ['former_primary', 'rejoin', 'rebuild', 'stopped_replica', 'upstream'];
 
 export const capitalised = (text = '') => text.charAt(0).toUpperCase() + text.slice(1);
 

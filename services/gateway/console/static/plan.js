@@ -40,7 +40,7 @@ const STEP_WORDS = {
 const isFenceOfDead = (step, record) =>
   step.kind === 'STEP_KIND_FENCE' &&
   step.state === 'STATE_FAILED' &&
-  !record.error &&
+  (!record.error || record.outageOpen) &&
   step.instance === record.instance &&
   (record.kind?.includes('_DEAD_') || record.steps?.some(({ kind }) => kind === 'STEP_KIND_LOCK_OUT'));
 

@@ -11,6 +11,8 @@ import { ago, dayText, duration, facts, href, mark, prose, span, timeText, unbro
 import { answerTo, update } from './updates.js';
 
 const STEP = 100;
+/** Every failover waits for moments, such as for the confirmation of its failure. In milliseconds. */
+const SHORTEST_HOLD = 1_000;
 let shownCount = STEP;
 let showsRoutine = false;
 
@@ -23,7 +25,8 @@ const STATES = {
   cancelled: ['paused', 'cancelled'],
 };
 
-const stateOf = (recovery) => STATES[recovery.state] ?? ['unknown', recovery.state];
+/** An open outage alone gives a promotion the state `succeeded_with_losses`, although all servers may follow. */
+const stateOf = ({ state, outageOpen }) => (outageOpen && state === 'succeeded_with_losses' ? ['warning', 'promoted'] : (STATES[state] ?? ['unknown', state]));
 
 /** Return a recovery as one entry of a time line: of a day, or of a cluster. */
 export function recoveryLine([id, recovery], ofCluster = false) {
@@ -80,7 +83,8 @@ export function recoveriesView() {
 function attempts() {
   const now = all('blocker').map(([name, each]) => name + each.blocker);
   const { value } = answerTo('attempts', now.join() + Math.floor(Date.now() / 60_000), () => call('RecoveryService/ListAttempts', { page_size: 500 }));
-  return { held: (value?.attempts ?? []).filter((each) => each.endTime), since: Date.parse(value?.sinceTime) };
+  const isListed = ({ by, beginTime, endTime }) => endTime && (by !== 'automatic' || Date.parse(endTime) - Date.parse(beginTime) >= SHORTEST_HOLD);
+  return { held: (value?.attempts ?? []).filter(isListed), since: Date.parse(value?.sinceTime) };
 }
 
 function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }) {
@@ -94,7 +98,7 @@ function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }
       { href: href('cluster', cluster) },
       h('time', null, timeText(Date.parse(beginTime))),
       mark('paused', isRequest ? 'refused' : 'held back'),
-      h('span', { class: 'what' }, h('b', null, `${isRequest ? 'Refused' : 'Held back'}: ${what}, ${name}`), h('span', { class: 'quiet' }, prose(reason), isRequest && ` · by ${by}`)),
+      h('span', { class: 'what' }, h('b', null, prose(`${isRequest ? 'Refused' : 'Held back'}: ${what}, ${name}`)), h('span', { class: 'quiet' }, prose(reason), isRequest && ` · by ${by}`)),
       h('span', { class: 'took' }, isRequest ? '' : `for ${span(Date.parse(endTime) - Date.parse(beginTime))}`),
     ),
   );

@@ -62,11 +62,11 @@ export function longName(name) {
   return name && h('span', { class: 'long', title: name }, short.length <= SHORT ? short : [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)]);
 }
 
-/** Return a text whose host names are not broken at their hyphens. */
-export const unbroken = (text) => text.split(' ').flatMap((word, index) => [index > 0 && ' ', word.includes('-') ? h('span', { key: index, class: 'word' }, word) : word]);
+/** Return a text whose host names are not broken at their hyphens, and whose arrows stay with the next name. */
+export const unbroken = (text) => text.split(/(?<!\S)((?:(?:→|->) )?\S*\w-\w\S*)/).map((part, index) => (index % 2 ? h('span', { class: 'word' }, part) : part));
 
 /** Return a sentence of a service, in which `commands` stand between backticks. */
-export const prose = (text) => text?.split('`').map((part, index) => (index % 2 ? h('code', { key: index }, part) : shorten(part)));
+export const prose = (text) => text?.split('`').map((part, index) => (index % 2 ? h('code', { key: index }, part) : unbroken(shorten(part))));
 
 export const href = (...parts) => `#/${parts.map(encodeURIComponent).join('/')}`;
 

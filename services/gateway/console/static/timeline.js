@@ -1,13 +1,13 @@
-/** The last hour or day of a cluster: which server was the primary, the lag of its replicas, and what happened. */
+/** The last minutes, hour or day of a cluster: which server was the primary, the lag of its replicas, and what happened. */
 
 import { call } from './api.js';
 import { h } from './dom.js';
 import { asWords, get, sentence, shorten } from './fleet.js';
-import { duration, href, mark, span, timeText } from './show.js';
+import { duration, href, longName, mark, span, timeText } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const MINUTE = 60_000;
-const RANGES = { 'Last hour': 60 * MINUTE, 'Last day': 24 * 60 * MINUTE };
+const RANGES = { 'Last 10 min': 10 * MINUTE, 'Last hour': 60 * MINUTE, 'Last day': 24 * 60 * MINUTE };
 const PROMOTIONS = ['dead_primary', 'dead_co_primary', 'forced_failover', 'forced_takeover', 'switchover'];
 const MARKS = { running: 'working', succeeded: 'good', failed: 'critical', cancelled: 'paused' };
 const TICKS = 4;
@@ -35,8 +35,8 @@ export function timeline(id, primary, recoveries) {
     'section',
     { class: 'timeline', 'aria-label': 'Timeline' },
     h('header', null, h('h2', null, 'Timeline'), Object.keys(RANGES).map((name) => h('button', { key: name, type: 'button', class: 'chip', 'aria-pressed': String(name === chosen), onclick: choose(name) }, name))),
-    row('Primary', terms(primary, recoveries, Math.max(start, knownSince(id, recoveries, samples)), end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, shorten(server)))),
-    row('Lag', lagChart(lags, Math.max(highest, LEAST_SCALE), at), h('span', { class: 'highest quiet' }, lags.length ? (highest ? `at most ${span(highest)}` : 'none') : 'not known')),
+    row('Primary', terms(primary, recoveries, Math.max(start, knownSince(id, recoveries, samples)), end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, longName(server)))),
+    row('Lag', lagChart(lags, Math.max(highest, LEAST_SCALE), at), h('span', { class: 'highest quiet' }, lags.length ? (highest ? `peak ${span(highest)}` : 'none') : 'not known')),
     row('Events', events(recoveries, changes).filter(({ moment }) => moment >= start).map(({ moment, state, text, link }) => h('a', { class: 'event', href: link, title: `${timeText(moment)} ${text}`, style: { left: `${at(moment)}%` } }, mark(state, text)))),
     h('span'),
     h('div', { class: 'ticks quiet' }, Array.from({ length: TICKS + 1 }, (_, index) => h('span', null, index === TICKS ? 'now' : timeText(start + ((end - start) * index) / TICKS).slice(0, 5)))),
