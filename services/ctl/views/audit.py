@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from primacy.consensus.v1 import audit_pb2 as pb
 
 from services.ctl.text import Cell, Line, bad, columns, dim, good, line, second_text, strong
+from services.ctl.views.access import SHOWN_DIGITS
 
-_NOT_SHOWN: Final = frozenset(("request_id", "etag", "session_call", "log_index", "write_time"))
+_NOT_SHOWN: Final = frozenset(("request_id", "etag", "session_call", "log_index", "write_time", "issuer_key_id"))
 """Fields that are omitted in text output; JSON output has them."""
 _MAX_VALUE: Final = 80
+_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+"""The ID of a key or of a token. Its first digits are shown, as in the lists of `primacy access`."""
 
 
 def audit_lines(records: Sequence[pb.AuditRecord]) -> list[Line]:
@@ -55,7 +59,7 @@ def _brief(text: str, without: str = "") -> str:
     except ValueError:
         return text
     values.pop(without, None)
-    return " ".join(sorted(_words("", values), key=lambda word: word.startswith("reason=")))
+    return " ".join(sorted(dict.fromkeys(_words("", values)), key=lambda word: word.startswith("reason=")))
 
 
 def _words(name: str, value: Any) -> Iterator[str]:
@@ -71,6 +75,8 @@ def _words(name: str, value: Any) -> Iterator[str]:
             pass
         case True:
             yield name
+        case str() if _DIGEST.fullmatch(value):
+            yield f"{name}={value[:SHOWN_DIGITS]}"
         case str():
             short = value if len(value) <= _MAX_VALUE else f"{value[:_MAX_VALUE]}…"
             yield f'{name}="{short}"' if " " in short else f"{name}={short}"

@@ -138,9 +138,8 @@ global{user}
 
 defaults
     mode tcp
-    # Changes of servers, and connections that have failed.
-    log global
-    option tcplog
+    # Frontends log the connections that have failed. Backends have no log, which would repeat each change of a server:
+    # HAProxy writes those to standard error anyway.
     option dontlog-normal
     timeout connect 1s
     # As long as MySQL keeps idle connections (wait_timeout).
@@ -152,8 +151,6 @@ defaults
 # The script reads a stream of routes from each gateway through this relay.
 listen primacy_gateways
     mode http
-    # The script logs the problem of a gateway once, not at each attempt.
-    http-request set-log-level silent
     bind 127.0.0.1:{port}
     option http-no-delay
     retries 0
@@ -170,6 +167,8 @@ listen primacy_gateways
 _CLUSTER: Final = """\
 frontend {name}
     bind {writes}
+    log global
+    option tcplog
     tcp-request inspect-delay 20s
     tcp-request content lua.primacy_await_primary {path}
     default_backend {name}_primary
@@ -184,6 +183,8 @@ backend {name}_primary
 
 frontend {name}_read
     bind {reads}
+    log global
+    option tcplog
     tcp-request inspect-delay 3s
     tcp-request content lua.primacy_await_route {path} if {{ nbsrv({name}_replicas) eq 0 }}
     default_backend {name}_replicas

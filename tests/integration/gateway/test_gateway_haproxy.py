@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import signal
 import tempfile
 import time
@@ -131,6 +132,7 @@ async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_anoth
         await site.writer.moves_to(None)
         await site.writer.stays_on(None, 0.3)
         await eventually(lambda: f"{CLUSTER}_primary/<NOSRV>" in site.proxy.log, within=20)
+        assert len(re.findall(rf"{CLUSTER}_primary/\S+:{old} is going DOWN", site.proxy.log)) == 1
         node.publish(new, 2)
         await site.writer.moves_to(new)
 

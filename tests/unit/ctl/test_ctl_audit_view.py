@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from primacy.consensus.v1 import audit_pb2 as pb
 
@@ -29,6 +31,12 @@ def shown(**changes: object) -> str:
 def test_call_is_one_line_with_what_it_changed() -> None:
     text = 'unix:ann  SetSetting  ok  name=recoveries value=off reason="a cut"  formerly value=on owner=bob'
     assert shown() == text
+
+
+def test_keys_and_tokens_are_named_once_by_their_first_digits() -> None:
+    issued = {"key_id": "b" * 64, "names": ["ann"], "issuer_key_id": "c" * 64}
+    arguments = json.dumps({"digest": "a" * 64, "key_id": "b" * 64, "certificate": issued})
+    assert f"  digest={'a' * 12} key_id={'b' * 12} names=ann  " in shown(arguments=arguments)
 
 
 @pytest.mark.parametrize(
