@@ -229,6 +229,7 @@ def test_durability_that_was_lowered_to_promote_a_standby_is_recalled_until_it_i
         for server in region:
             server.kill()
         await fail(fleet, region[0], 10)
+        assert "are down. primacy waits, because only a standby is left, which is promoted only by" in status(fleet)
         assert not await fleet.workstation.run("failover shop --to dr")
         assert await fleet.workstation.run("policy set shop --durability async")
         assert await fleet.workstation.run("failover shop --to dr")
@@ -263,6 +264,7 @@ def test_outage_stays_open_while_the_new_primary_cannot_commit() -> None:
         await fail(fleet, fleet.clusters[0].members[0], 30)
         assert re.match(r"CRITICAL: \S+: writes FAIL for 3\d s\. Commits on r1\.dc2:3306 wait", status(fleet))
         assert status(fleet).endswith("Earlier: failed over just now, p.dc1 -> r1.dc2, nothing lost.")
+        assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
         assert "succeeded-with-losses (writes not confirmed)" in (await other_screens(fleet))["recoveries"]
 
     run(script, "p@dc1 -> r1@dc2", STRICT, node_count=1)

@@ -356,7 +356,7 @@ def _further(causes: Sequence[pb.Condition], shown: pb.Condition) -> list[pb.Con
 
 def _about(key: InstanceKey | None, text: str) -> str:
     """Return a clause that names its server; checks write "it" and "its" for that server."""
-    if key is None or str(key) in text:
-        return text
     word, _, rest = text.partition(" ")
+    if key is None or (word not in ("it", "its") and str(key) in text):
+        return text
     return f"{key} {rest}" if word == "it" else f"on {key}, {'the' if word == 'its' else word} {rest}"

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from primacy.analysis.v1 import analysis_pb2
@@ -111,8 +113,8 @@ def _scope(cause: Condition) -> Cell:
 
 
 def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool, full: bool) -> list[Line]:
-    story = cluster.story
-    body = [line(sentence) for sentence in story.why[1:]]
+    story, shortened = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
+    body = [line(shortened(sentence)) for sentence in story.why[1:]]
     if story.action:
         body += advice_lines(story.advice)
     elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
@@ -121,10 +123,21 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extra
             *(line(dim("Optional: "), option.text) for option in story.advice.options),
         ]
     if story.earlier:
-        body.append(line(dim("Earlier: "), story.earlier))
+        body.append(line(dim("Earlier: "), shortened(story.earlier)))
     if with_extras:
         body += [*_rebuild_lines(cluster), *_agents_lines(cluster, full=full)]
-    return wrapped([line(verdict, strong(cluster.name), f": {_first_line(story)}"), *indent(body)])
+    return wrapped([line(verdict, strong(cluster.name), f": {shortened(_first_line(story))}"), *indent(body)])
+
+
+def _without_domain(endpoints: Sequence[str], sentence: str) -> str:
+    """Return a sentence without the domain that all servers of a cluster share. Commands stay as they are."""
+    hosts = [endpoint.rpartition(":")[0] for endpoint in endpoints]
+    suffixes = (host[dot.start() :] for host in hosts[:1] for dot in re.finditer(r"\.", host))
+    domain = next((suffix for suffix in suffixes if all(host.endswith(suffix) for host in hosts)), "")
+    if not domain[-1:].isalpha():  # Addresses have no domain.
+        return sentence
+    pattern = "|".join(("`[^`]*`", *map(re.escape, hosts)))
+    return re.sub(pattern, lambda match: match[0].removesuffix(domain), sentence)
 
 
 def _group_lines(fleet: health_pb2.FleetHealth, now: datetime) -> list[Line]:

@@ -40,6 +40,7 @@ class Sentence(enum.Enum):
     FAILED = "The {procedure} of {server} has failed ({error})."
     NEXT_ATTEMPT = "primacy tries again at {time}."
     RUNNING = "A {procedure} of {server} is running."
+    FINISHING = "The {procedure} has promoted {server}, and is finishing."
     WAITING = "primacy waits, because {reason}."
     HOLD_UNTIL_HEALTHY = "Automatic failover is on hold until the cluster has been healthy for a minute."
     HOLD_UNTIL_WHOLE = (

@@ -51,6 +51,7 @@ _PROCEDURES: Final = {
     RecoveryKind.SWITCHOVER: "switchover",
     RecoveryKind.REJOIN: "rejoin",
     RecoveryKind.REBUILD: "rebuild",
+    RecoveryKind.REWIND: "rewind",
     RecoveryKind.FORMER_PRIMARY: "fence",
     RecoveryKind.RECONNECT: "connection test",
     RecoveryKind.RESTARTED_PRIMARY: "reopening",
@@ -204,7 +205,8 @@ def _with_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: C
     accepted = {cause.accepted: _accepted(cause, facts) for cause in causes if cause.accepted}
     running = list(_running(facts))
     why = [*problems[:1], *running, *waits, *problems[1:], *_lowered_durability(facts), *accepted.values()]
-    why += _outlook(health, facts)
+    if sentence is not Sentence.DATA_AT_RISK:  # "Would lose nothing" must not follow a loss.
+        why += _outlook(health, facts)
     return _Present(pb.Story.WRITES_WORK, sentence(on_primary=on_primary), why, [*waits, *problems])
 
 
@@ -224,7 +226,8 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
         leading = _Problem([Sentence.PRIMARY_DOWN(server=facts.name_and_site(primary))], cause)
     already_named = (health.primary, cause.instance)
-    down = [other for other in causes if other.instance not in already_named and _is_about_down(other, facts)]
+    endpoints = (str(server.key) for server in facts.cluster.servers)
+    down = [endpoint for endpoint in endpoints if endpoint not in already_named and facts.down(endpoint)]
     why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
         return _Present(writes, now, [*why, *running], running)
@@ -337,15 +340,16 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
     return _evidence(cause)
 
 
-def _down_sentence(down: Sequence[Condition], facts: ClusterFacts) -> str:
-    servers = filter(None, (facts.down(cause.instance) for cause in down))
+def _down_sentence(endpoints: Sequence[str], facts: ClusterFacts) -> str:
+    servers = filter(None, map(facts.down, endpoints))
     names = list(dict.fromkeys(map(facts.name_and_site, servers)))
     return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=names_text(names))
 
 
 def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts, *, is_needed: bool) -> _Problem:
     """Return a server that is down. One that will rejoin needs no operator, unless it `is_needed` for a failover."""
-    sentence, name = _down_sentence(down, facts), facts.name(InstanceKey.parse(cause.instance))
+    sentence = _down_sentence([other.instance for other in down], facts)
+    name = facts.name(InstanceKey.parse(cause.instance))
     if _will_rejoin(cause.instance, facts):
         # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.
         promise = Sentence.WILL_REJOIN if _would_be_cloned(cause.instance, facts) else Sentence.MAY_REJOIN
@@ -411,8 +415,14 @@ def _failed_attempt(wait: BlockedFinding, facts: ClusterFacts) -> list[str]:
 
 
 def _running(facts: ClusterFacts) -> Iterator[_Problem]:
-    if (running := facts.running) is not None:
-        yield _Problem([Sentence.RUNNING(procedure=_name_of(running), server=facts.name(running.failed))], running)
+    """Yield the open recovery. Once it has published a new primary, it is told by that server."""
+    running, record = facts.running, facts.cluster.record
+    if running is None:
+        return
+    sentence, server = Sentence.RUNNING, running.failed
+    if record is not None and record.recovery_id == running.recovery_id and record.endpoint != running.failed:
+        sentence, server = Sentence.FINISHING, record.endpoint
+    yield _Problem([sentence(procedure=_name_of(running), server=facts.name(server))], running)
 
 
 def _name_of(recovery: Recovery) -> str:
@@ -470,7 +480,7 @@ def _advice(problem: _Problem, facts: ClusterFacts) -> Advice:
     if cause is None:
         return NO_ADVICE
     if isinstance(cause, Recovery):
-        return _WAIT if cause.end_time else Advice.of(WaitUntil("it has ended"))
+        return _WAIT if cause.end_time else Advice.of(WaitUntil(f"the {_name_of(cause)} has ended"))
     if isinstance(cause, BlockedFinding):
         return cause.advice
     advice = advice_from_proto(cause.advice)

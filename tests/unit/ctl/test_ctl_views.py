@@ -548,6 +548,19 @@ def test_status_lists_only_the_agents_with_a_problem_unless_it_is_full() -> None
     assert [host in text(health_lines(response, NOW)) for host in ("db1", "db2", "db3")] == [False, True, True]
 
 
+@pytest.mark.parametrize(
+    ("hosts", "short"),
+    [(("db1.fra.example.net", "db2.bra.example.net"), "db1.fra"), (("10.1.0.7", "10.2.0.7"), "10.1.0.7")],
+)
+def test_status_omits_the_common_domain_except_in_commands(hosts: tuple[str, str], short: str) -> None:
+    story = health_pb2.Story(now=f"writes work on {hosts[0]}.", why=["Closed.", f"`primacy drain {hosts[0]}:3306`"])
+    cluster = health_pb2.ClusterHealth(name="shop", verdict=health_pb2.VERDICT_HEALTHY, story=story)
+    for host in hosts:
+        cluster.members.add(endpoint=f"{host}:3306")
+    shown = text(health_lines(health_pb2.GetHealthResponse(clusters=[cluster]), NOW)).splitlines()
+    assert shown[-2:] == [f"shop: writes work on {short}. Closed.", f"  `primacy drain {hosts[0]}:3306`"]
+
+
 def test_status_of_a_thousand_clusters_fits_on_a_screen_with_the_worst_first() -> None:
     response = health_pb2.GetHealthResponse(clusters=[broken_cluster(f"c{number}") for number in range(1000)])
     response.clusters[700].verdict = health_pb2.VERDICT_CRITICAL

@@ -106,8 +106,8 @@ def test_advice_survives_its_message() -> None:
     assert advice_from_proto(advice_to_proto(value)) == value
     assert value.text == (
         "upgrade a:3306 to version 8.4, that of the primary; then run `DO 1` on a:3306; then `primacy adopt a:3306"
-        " --accept-loss` keeps it, and gives up what it lacks; then wait until it ends; if it helps: stop the"
-        " privileged clients that write to a:3306; then check it; or start mysqld at a:3306 with its data"
+        " --accept-loss` makes it the primary, and gives up what it lacks; then wait until it ends; if it helps:"
+        " stop the privileged clients that write to a:3306; then check it; or start mysqld at a:3306 with its data"
     )
 
 

@@ -232,7 +232,7 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     (wait,) = decision.waits
     assert (wait.row, decision.procedure) == (Row.RIVAL, None)
     assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
-    assert wait.blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
+    assert wait.blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss` makes it the primary, and")
     assert "`primacy cluster split a:3306 --name NEW`" in wait.blocked.advice.text
     assert decided(UP, BY_HAND, B).waits[0].blocked.advice.text.startswith("`primacy adopt p:3306 --accept-loss`")
 
@@ -240,7 +240,7 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
 def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
     gone = replace(DEAD, reading=replace(DEAD.reading, error_number=errno.ECONNREFUSED))
     (wait,) = decided(gone, DETACHED, role=Role.DEPOSED).waits
-    assert "`primacy adopt a:3306 --accept-loss` keeps it, and gives up" in wait.blocked.advice.text
+    assert "`primacy adopt a:3306 --accept-loss` makes it the primary, and" in wait.blocked.advice.text
     assert not decided(gone, DETACHED, role=Role.COPYING).waits
     assert not decided(gone, DETACHED, ORPHAN, role=Role.DEPOSED).waits
 
@@ -265,7 +265,7 @@ def test_fork_outlasts_replication_and_reaches_the_replicas_below() -> None:
     record = with_forks(record_of(UP, B, diverged=A), A)
     decision = decided(UP, A, FOLLOWER, record=record, rebuild_automatically=True)
     assert (forks(decision), decision.procedure) == ({"b": (Role.DIVERGED, True)}, None)
-    assert decision.waits[-1].blocked.advice.text.startswith("back it up; then `primacy server rebuild a:3306`")
+    assert decision.waits[-1].blocked.advice.text.startswith("back up a:3306; then `primacy server rebuild a:3306`")
 
 
 def test_server_that_has_reused_gtids_does_not_rejoin() -> None:

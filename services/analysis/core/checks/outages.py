@@ -114,7 +114,7 @@ def _commits_wait(primary: Instance, view: ClusterView) -> bool:
 
 def why_commits_wait(primary: InstanceKey, wait: CommitWait) -> tuple[str, Advice]:
     """Return the cause of waiting commits, and the advice."""
-    unblock = by_hand("end the session that blocks them; SHOW PROCESSLIST there shows it")
+    unblock = by_hand(f"end the session that blocks the commits; SHOW PROCESSLIST on {primary} shows it")
     advice = ACKNOWLEDGING_REPLICA if wait.cause is WaitCause.SEMI_SYNC else unblock
     return f"commits on {primary} wait ({wait.cause.text})", advice
 
@@ -316,7 +316,7 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             advice = by_hand("repair the replicas, or enable semi-synchronous replication on more of them")
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
-            advice = by_hand("restore its semi-synchronous settings")
+            advice = by_hand(f"restore the semi-synchronous settings of {primary.key}")
         replicas = "a replica" if required == 1 else f"{required} replicas"
         description = f"{replicas} should acknowledge each commit on {primary.key}, but {cause}"
         yield Seen(primary.key, description, advice)
@@ -429,9 +429,10 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     return Seen(replica.key, description, advice)
 
 
-_SLOW_APPLIER: Final = by_hand(
-    "check SHOW PROCESSLIST there for a long transaction or a lock", "raise replica_parallel_workers"
-)
+def _of_slow_applier(replica: InstanceKey) -> Advice:
+    return by_hand(
+        f"check SHOW PROCESSLIST on {replica} for a long transaction or a lock", "raise its replica_parallel_workers"
+    )
 
 
 def lagging(view: ClusterView) -> Iterator[Seen]:
@@ -443,7 +444,7 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
             continue
         delay = f"; {_span(channel.sql_delay)} of this is its configured delay" if channel.sql_delay else ""
         reported.add(replica.key)
-        yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", _SLOW_APPLIER)
+        yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", _of_slow_applier(replica.key))
     for key, progress in view.context.progress.items():
         if key in reported or key not in view.instances or (view.sources[key] and not view.instances[key].replicating):
             continue
@@ -452,7 +453,7 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
             if link.received.in_time is False:
                 yield Seen(key, f"it does not receive {late}", by_hand(f"check its disk, and the network to {source}"))
             elif link.applied.in_time is False:
-                yield Seen(key, f"it does not apply {late}", _SLOW_APPLIER)
+                yield Seen(key, f"it does not apply {late}", _of_slow_applier(key))
 
 
 def _span(span: timedelta) -> str:

@@ -94,5 +94,5 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
                 )
             yield _about(primary, accepted, f"does not import{cause}", by_hand(repair))
         elif channel.lag is not None and channel.lags(view.context.lag):
-            advice = by_hand("check SHOW PROCESSLIST there for a long transaction or a lock")
+            advice = by_hand(f"check SHOW PROCESSLIST on {primary.key} for a long transaction or a lock")
             yield _about(primary, accepted, f"is {channel.lag.total_seconds():.0f} s behind", advice)

@@ -132,10 +132,12 @@ def _of_dead_tier(problem: Problem, server: Instance, known: DecisionInput) -> A
 
 
 def _of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    advice = NO_ADVICE
-    stopped = [replica for replica in known.cluster.snapshot.direct_replicas(primary.key) if replica.reading.has_failed]
-    for replica in stopped[:_MOST_NAMED]:
-        advice |= Advice.of(StartServer(replica.key))
+    """Return first the start of each server that is down and would acknowledge: replicas, then former primaries."""
+    advice, replicas = NO_ADVICE, known.cluster.snapshot.direct_replicas(primary.key)
+    starts = [StartServer(replica.key) for replica in replicas if replica.reading.has_failed]
+    starts += (StartServer(former, with_data=True) for former in rejoining(known))
+    for start in starts[:_MOST_NAMED]:
+        advice |= Advice.of(start)
     awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
     roles = {known.cluster.role_of(server.key) for server in awaited}
     needs_copy = roles and roles <= {Role.DIVERGED, Role.COPYING}

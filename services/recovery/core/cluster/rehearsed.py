@@ -227,7 +227,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         advice = advice.after(policy_change(known, rebuild_by_hook=True).that("copies across versions"))
     steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
-    backup = [ByHand("back it up")] if needs_backup else []
+    backup = [ByHand(f"back up {key}")] if needs_backup else []
     return allowed(known, key, advice.after(*clients, *backup, *steps))
 
 

@@ -7,6 +7,7 @@ from functools import reduce
 from operator import or_
 
 from services.recovery.core.cluster import rehearsed
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import FORKED
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.earlier_recoveries import last_attempt
@@ -96,11 +97,19 @@ def of_missing_replica(known: DecisionInput, candidates: Sequence[Member]) -> tu
     primary, adoption = known.primary.key, rehearsed.adoption(known, _most_complete(candidates)[0])
     failure = "has lost transactions in a restart" if known.primary.has_restarted else "has failed"
     reason = f"{primary} {failure}, and no replica with all its data responds"
-    return reason, _start_with_data(primary) | adoption.when("they are permanently gone")
+    return reason, _return_of_data(known, primary) | adoption.when("they are permanently gone")
 
 
-def _start_with_data(primary: InstanceKey) -> Advice:
-    return Advice.of(StartServer(primary, with_data=True)) | by_hand("start one of its replicas")
+def _return_of_data(known: DecisionInput, primary: InstanceKey) -> Advice:
+    """Return how a server with the data of a failed primary returns. If that one has lost it, replicas come first."""
+    silent = [member for member in known.cluster.others if member.role is Role.REPLICA and member.state is State.SILENT]
+    if silent and _runs_without_data(known, primary):
+        return Advice.of(*(StartServer(replica.key, with_data=True) for replica in silent)) | _revival(known, primary)
+    return _revival(known, primary) | by_hand("start one of its replicas")
+
+
+def _runs_without_data(known: DecisionInput, server: InstanceKey) -> bool:
+    return known.primary.key == server and known.primary.state in (State.LOST_DATA, State.OTHER_SERVER)
 
 
 def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, Advice]:
@@ -158,6 +167,8 @@ def _fence_by_hand(server: InstanceKey) -> ByHand:
 
 def _revival(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return how a failed primary returns to service."""
+    if _runs_without_data(known, primary):
+        return by_hand(f"if the lost data of {primary} still exists, restart its mysqld with that data")
     server = instance_of(known.cluster.snapshot, primary)
     is_stalled = server.stalled and server.reading.last_check_valid
     return Advice.of(FreeDisk(primary) if is_stalled else StartServer(primary, with_data=True))
@@ -217,7 +228,7 @@ def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
         promotion = promotion.after(
             *_acceptance_of_loss(known, action.server) or [rehearsed.obstacle(requested.refusal_reason)]
         )
-    return _start_with_data(action.server) | promotion
+    return _return_of_data(known, action.server) | promotion
 
 
 def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
@@ -250,6 +261,8 @@ def why_refused(plan: Plan) -> str:
     """Return the cause of a refusal for a blocker or a condition, which has its own advice and names no candidate."""
     if _has_only_standbys(plan):
         return "only a standby is left, which is promoted only by request"
+    if {candidate.refusal for candidate in plan.candidates} == {Refusal.UNREACHABLE}:
+        return f"no replica of {plan.failed} responds"
     return _why_loss_refused(plan) or plan.refusal_reason
 
 
@@ -258,7 +271,7 @@ def _why_loss_refused(plan: Plan) -> str:
 
 
 def _has_only_standbys(plan: Plan) -> bool:
-    return {candidate.refusal for candidate in plan.candidates} == {Refusal.STANDBY}
+    return {candidate.refusal for candidate in plan.candidates} - {Refusal.UNREACHABLE} == {Refusal.STANDBY}
 
 
 def of_rehearsal(situation: Situation, plan: Plan) -> Advice:

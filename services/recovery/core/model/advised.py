@@ -121,7 +121,7 @@ def enable_gtid(cluster: str) -> Request:
 def adopt(server: InstanceKey) -> Request:
     fields = {"instance": server, "accept_loss": True}
     request = Request.of(_CLUSTER + "AdoptPrimary", fields, "adopt", server, "--accept-loss")
-    return request.that("keeps it", gives_up="what it lacks")
+    return request.that("makes it the primary", gives_up="what it lacks")
 
 
 def split(server: InstanceKey) -> Request:
