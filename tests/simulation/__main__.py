@@ -11,14 +11,16 @@ from pathlib import Path
 
 from services.ctl.app import load_commands
 from tests.faults.claims import Violation
+from tests.simulation.healing import needs_operator_without_healing
 from tests.simulation.rounds import Outcome, play, shrink
 from tests.simulation.scenario import Family, Scenario, draw
 from tests.simulation.summary import ENOUGH_ROUNDS, Summary
 
 
-def _play(scenario: Scenario) -> tuple[Outcome, float]:
+def _play(scenario: Scenario) -> tuple[Outcome, bool, float]:
     began_s = time.process_time()
-    return play(scenario), time.process_time() - began_s
+    outcome = play(scenario)
+    return outcome, needs_operator_without_healing(outcome), time.process_time() - began_s
 
 
 def _shortest_report(outcome: Outcome, violation: Violation, family: Family | None) -> str:
@@ -32,7 +34,7 @@ def campaign(seeds: range, family: Family | None, jobs: int, *, shrinks: bool, r
     load_commands()
     gc.freeze()  # Otherwise the collection after each round visits every module.
     with multiprocessing.get_context("fork").Pool(jobs) as pool:
-        for outcome, round_s in pool.imap(_play, (draw(seed, family) for seed in seeds)):
+        for outcome, would_need_operator, round_s in pool.imap(_play, (draw(seed, family) for seed in seeds)):
             if reports is not None and outcome.violations:
                 reports.mkdir(parents=True, exist_ok=True)
                 (reports / f"{outcome.scenario.seed}.txt").write_text(f"{outcome.report()}\n")
@@ -40,7 +42,7 @@ def campaign(seeds: range, family: Family | None, jobs: int, *, shrinks: bool, r
                 is_shown = shrinks and violation not in summary.seeds
                 line = f"seed {outcome.scenario.seed} {violation}: {evidence}"
                 print(_shortest_report(outcome, violation, family) if is_shown else line, flush=True)
-            summary.add(outcome)
+            summary.add(outcome, would_need_operator=would_need_operator)
             cpu_s += round_s
             if summary.round_count % 25 == 0:
                 print(f"{summary.round_count} of {len(seeds)} rounds", file=sys.stderr, flush=True)

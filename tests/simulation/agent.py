@@ -81,7 +81,9 @@ class Agent:
             self.drop_in = process = self._installation.process_on(server.host)
             rewind = Rewind(ModelLog(server, self._saved, on_step, self._before_cut), PORT, self._token)
             nodes = [node_address(site).endpoint(Service.RECOVERY) for site in self._installation.sites]
-            await asyncio.wait([process.spawn(rewind.run(process.open_channel, nodes, LIMIT_S))])
+            await asyncio.wait([asking := process.spawn(rewind.run(process.open_channel, nodes, LIMIT_S))])
+            if not asking.cancelled():
+                self._world.note(f"  the drop-in of {server} ends", asking.result())
             process.kill()
             self.drop_in, server.is_locked = None, False
         if self.has_power:

@@ -11,6 +11,7 @@ from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
 from tests.simulation.checker.tally import Check, Help
 from tests.simulation.coverage import Coverage
+from tests.simulation.healing import Healing
 from tests.simulation.rounds import Outcome
 
 ENOUGH_ROUNDS: Final = 200
@@ -35,20 +36,25 @@ class Summary:
     """The sum of rounds.
 
     Attributes:
-        rounds_with: The number of rounds in which each count was not zero.
+        rounds_with: The number of rounds in which each count was not zero, and in which each way to heal was used.
+        unhealed_count: The number of rounds that need an operator if the policy switches all healing off.
         seeds: Those with each kind of violation.
     """
 
     round_count: int = 0
     counts: Counter[Check | Limit | Help] = field(default_factory=Counter)
-    rounds_with: Counter[Check | Limit | Help] = field(default_factory=Counter)
+    rounds_with: Counter[Check | Limit | Help | Healing] = field(default_factory=Counter)
+    unhealed_count: int = 0
     seeds: defaultdict[Violation, list[int]] = field(default_factory=lambda: defaultdict(list))
     coverage: Coverage = field(default_factory=Coverage)
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: Outcome, *, would_need_operator: bool) -> None:
+        """Add a round, and whether it would need an operator without healing."""
         self.round_count += 1
         self.counts += outcome.counts
         self.rounds_with.update(outcome.counts.keys())
+        self.rounds_with.update(healing for healing in Healing if healing.was_used_in(outcome))
+        self.unhealed_count += would_need_operator
         self.coverage.counts += outcome.coverage.counts
         for violation in outcome.violations:
             self.seeds[violation].append(outcome.scenario.seed)
@@ -85,6 +91,8 @@ class Summary:
         yield from self.coverage.lines()
         yield "\njudged: " + ", ".join(f"{_name(check)} {self.counts[check]}" for check in Check)
         yield "operator: " + ", ".join(f"{_name(entry)} {self.counts[entry]}" for entry in Help)
+        yield "rounds with healing: " + ", ".join(f"{_name(entry)} {self.rounds_with[entry]}" for entry in Healing)
+        yield f"rounds with an operator if healing is switched off: {self.unhealed_count}"
         yield "excused, by the headings of docs/concepts/limits.md:"
         for limit in Limit:
             yield f"  {limit.anchor}: {self.counts[limit]} times in {self.rounds_with[limit]} rounds"
@@ -94,5 +102,5 @@ class Summary:
         yield f"\n{self.claim()}"
 
 
-def _name(entry: Check | Help) -> str:
+def _name(entry: Check | Help | Healing) -> str:
     return entry.name.lower().replace("_", " ")
