@@ -242,7 +242,10 @@ class Nemesis:
             return
         crash_at = self._chance.choice(STEPS) if self._chance.random() < 0.5 else ""
         victims: list[Node | str] = ["drop-in", "host", *(node for node in self._fleet.nodes if node.leads)]
-        victim = self._chance.choice(victims)
+        await self.start_with_crash(agent, self._chance.choice(victims), crash_at)
+
+    async def start_with_crash(self, agent: Agent, victim: Node | str, crash_at: str) -> bool:
+        """Start a server, with a crash at one of the `STEPS` of its rewind; return whether that step was reached."""
         returns: list[asyncio.Task[None]] = []
 
         def crash(step: str) -> None:
@@ -252,6 +255,7 @@ class Nemesis:
         await agent.start_server(crash)
         for task in returns:
             await task
+        return bool(returns)
 
     async def _crash_in_rewind(self, agent: Agent, victim: Node | str, step: str) -> None:
         """Kill the leader, or only the drop-in, so that the server starts; or cut the power, and start again."""

@@ -1,17 +1,22 @@
-"""What heals without an operator: the hold beside an unacknowledged surplus, its rebuild, and stopped replication."""
+"""What heals without an operator: the hold beside an unacknowledged surplus, its rebuild, rewinds, stopped replicas."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import ExitStack
 
 import pytest
 
 from services.recovery.core.cluster.earlier_recoveries import MOST_STARTS
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
-from tests.faults.plan import Action
+from tests.faults.plan import Action, Agents, Fault
 from tests.simulation.fleet import Fleet
-from tests.simulation.promises import health_of
+from tests.simulation.nemesis import Nemesis
+from tests.simulation.operators import is_whole
+from tests.simulation.promises import health_of, is_promising
+from tests.simulation.rewind import STEPS
+from tests.simulation.scenario import Event
 from tests.simulation.test_promises import STRICT, THREE, run
 from tests.simulation.test_roles import inject, recoveries, roles, wait
 from tests.simulation.test_stories import fail, status
@@ -48,6 +53,32 @@ def test_policy_rebuilds_only_what_no_client_saw_committed(durability: str, role
         assert roles(fleet)["p"] == role
 
     run(script, THREE, f"{durability} --rebuild-unacknowledged", node_count=1)
+
+
+@pytest.mark.parametrize(
+    ("victim", "flavor"), [("drop-in", Flavor.MARIADB), ("host", Flavor.MYSQL), ("leader", Flavor.MARIADB)]
+)
+def test_crash_at_each_step_of_a_rewind_needs_no_operator(victim: str, flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        for step in STEPS:
+            primary = fleet.clusters[0].rightful
+            agent = fleet.agents[primary]
+            agent.kill()  # Otherwise the failover rescues the tail.
+            with ExitStack() as cuts:
+                for member in fleet.clusters[0].members:
+                    cuts.enter_context(fleet.world.cut((primary.host, member.host)))
+                fleet.write_once(primary)
+                await wait(fleet, 0.1)
+                primary.kill()
+            await wait(fleet, 1.5)
+            agent.start()
+            nemesis = Nemesis(fleet, Event(Fault(Action.KILL), 0, None, 1), {})
+            assert await nemesis.start_with_crash(agent, fleet.nodes[0] if victim == "leader" else victim, step)
+            await wait(fleet, 1)
+            assert await fleet.world.until(lambda: is_whole(fleet) and is_promising(fleet), 40), step
+
+    policy = f"{STRICT} --rebuild-unacknowledged"
+    run(script, THREE, policy, flavor, agents=Agents.ALL, has_drop_in=True, flaps=True, node_count=1)
 
 
 def test_replica_that_keeps_stopping_is_started_a_few_times() -> None:
