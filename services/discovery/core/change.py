@@ -31,6 +31,7 @@ _OWN_PROGRESS: Final = (
     "purged_gtid_set",
     "binlog_gtid_position",
     "mariadb_gtid_state",
+    "passed_writes",
     "connection_count",
     "grey",
 )

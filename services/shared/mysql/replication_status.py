@@ -1,6 +1,7 @@
 """Reads the state and the configuration of replication channels, for MySQL 5.7 to 9 and MariaDB 10.5 to 11. Pure.
 
-Decisions depend on numbers and states, never on message texts, which change between versions.
+Decisions depend on numbers and states, not on message texts, which change between versions. Only two numbers have no
+column, and are taken from a text here. With an unknown wording they are unknown, and a stopped IO thread stays stopped.
 
 MySQL shows the configuration in tables whose columns depend on the version: columns that a row lacks are settings that
 the server does not support. MariaDB shows it in `SHOW ALL SLAVES STATUS`, except `replicate_rewrite_db`.
@@ -72,6 +73,10 @@ _WITHOUT_PROGRESS: Final = dict.fromkeys((
     "Master_last_event_time", "Slave_last_event_time", "Master_Slave_time_diff",
 ))  # fmt: skip
 """Blanks the columns of the replication status that change while a channel replicates."""
+_FAILED_ATTEMPT: Final = re.compile(r"(?:This was attempt|\sretries:) (\d{1,20})")
+"""In a connection error of MySQL, since 8.0.33 and before."""
+_MOST_ATTEMPTS: Final = re.compile(r"maximum-retries: (\d{1,20})")
+"""In a connection error of MariaDB. The limit is a startup option that no variable shows."""
 
 
 def reported_span(seconds: float) -> timedelta:
@@ -177,16 +182,20 @@ def _with_heartbeat(channel: ReplicationChannel, row: Row | None, now: datetime)
 
 def _channel(row: Row) -> ReplicationChannel:
     using_gtid = _text(row.get("Using_Gtid"))
+    io_state = _IO_STATES.get(_text(_renamed(row, "Replica_IO_Running")).lower(), ThreadState.UNKNOWN)
+    io_error = _text(row.get("Last_IO_Error"))[:LONGEST_TEXT]
     return ReplicationChannel(
         name=_channel_name(row),
         source=InstanceKey.reported(_text(_renamed(row, "Source_Host")), _number(_renamed(row, "Source_Port"))),
         source_uuid=_text(_renamed(row, "Source_UUID")).lower()[:_UUID_LENGTH],
         source_server_id=_number(row.get("Master_Server_Id")) if using_gtid else 0,
         never_started=_has_never_started(row),
-        io_state=_IO_STATES.get(_text(_renamed(row, "Replica_IO_Running")).lower(), ThreadState.UNKNOWN),
+        used_up_attempts=io_state is ThreadState.OFF and _is_last_attempt(io_error, row),
+        retry_period=_retry_period(io_error, row) if io_state is ThreadState.OFF else None,
+        io_state=io_state,
         sql_state=_SQL_STATES.get(_text(_renamed(row, "Replica_SQL_Running")).lower(), ThreadState.UNKNOWN),
         io_errno=_number(row.get("Last_IO_Errno")),
-        io_error=_text(row.get("Last_IO_Error"))[:LONGEST_TEXT],
+        io_error=io_error,
         sql_errno=_number(row.get("Last_SQL_Errno")),
         sql_error=_text(row.get("Last_SQL_Error"))[:LONGEST_TEXT],
         sql_delay=reported_span(_number(row.get("SQL_Delay"))),
@@ -224,6 +233,16 @@ def _has_never_started(row: Row) -> bool:
     if any(thread != "no" for thread in threads) or (server_id := _renamed(row, "Source_Server_Id")) is None:
         return False
     return not any(map(_number, (server_id, row.get("Last_IO_Errno"), row.get("Last_SQL_Errno"))))
+
+
+def _is_last_attempt(io_error: str, row: Row) -> bool:
+    attempt, limit = _FAILED_ATTEMPT.search(io_error), _count(_renamed(row, "Source_Retry_Count"))
+    return attempt is not None and limit is not None and 0 < limit <= int(attempt[1])  # 0 means no limit.
+
+
+def _retry_period(io_error: str, row: Row) -> timedelta | None:
+    limit, interval_s = _MOST_ATTEMPTS.search(io_error), _count(row.get("Connect_Retry"))
+    return reported_span(int(limit[1]) * interval_s) if limit and int(limit[1]) and interval_s else None
 
 
 def _renamed(row: Row, name: str) -> Any:

@@ -167,6 +167,8 @@ class ReplicationChannel(Value, frozen=True):
     """The configured endpoint, if the source is known under a different one."""
     source_server_id: int = 0
     never_started: bool = False
+    used_up_attempts: bool = False
+    retry_period: timedelta | None = None
 
     @property
     def endpoint(self) -> InstanceKey:

@@ -182,6 +182,7 @@ class Instance(Value, frozen=True):
     process: int = 0
     upstreams: tuple[ReplicationChannel, ...] = ()
     """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
+    passed_writes: str = ""
     has_complete_log: bool = False
     state_before_writes: str | None = None
     role: Role | None = None

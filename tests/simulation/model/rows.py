@@ -157,7 +157,7 @@ def _replication(server: Server) -> Rows:
     if not server.release.mariadb:
         gtids = {"Auto_Position": 1, "Retrieved_Gtid_Set": str(server.data.retrieved)}
         source = {"Source_UUID": channel.source_uuid, "Source_Server_Id": channel.source_server_id}
-        return [{**row, **gtids, **source, "Channel_Name": info.name}]
+        return [{**row, **gtids, **source, "Source_Retry_Count": info.retry_count, "Channel_Name": info.name}]
     return [
         {
             **row,

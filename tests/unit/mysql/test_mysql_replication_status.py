@@ -259,3 +259,25 @@ def test_spans_beyond_any_calendar_can_still_be_doubled() -> None:
     for span in (channel.lag, channel.remaining_delay, channel.heartbeat_period, channel.heartbeat_age):
         assert span is not None
         assert 2 * span > timedelta(days=9_999)
+
+
+@pytest.mark.parametrize(
+    ("row", "text", "used_up", "period_s"),
+    [
+        ({**MYSQL_8_4, "Source_Retry_Count": 10}, "This was attempt 10/10, with a delay of 60 seconds", True, None),
+        ({**MYSQL_8_4, "Source_Retry_Count": 10}, "This was attempt 9/10, with a delay of 60 seconds", False, None),
+        ({**MYSQL_8_4, "Source_Retry_Count": 0}, "This was attempt 9/0, with a delay of 60 seconds", False, None),
+        ({**MYSQL_8_4, "Source_Retry_Count": 10}, "another wording: 10 of 10", False, None),
+        ({**MYSQL_8_0, "Master_Retry_Count": 10}, "- retry-time: 60 retries: 10 message:", True, None),
+        (MARIADB_10_5, "- retry-time: 60  maximum-retries: 3  message:", False, 180),
+        (MARIADB_10_5, "- retry-time: 60  maximum-retries: 0  message:", False, None),
+    ],
+)
+def test_attempts_of_a_stopped_io_thread(row: dict[str, Any], text: str, used_up: bool, period_s: int | None) -> None:
+    failed = {**row, "Last_IO_Errno": 2003, "Last_IO_Error": text}
+    (stopped,) = channels_from_rows([{**failed, "Replica_IO_Running": "No"}])
+    (connecting,) = channels_from_rows([{**failed, "Replica_IO_Running": "Connecting"}])
+
+    assert stopped.used_up_attempts is used_up
+    assert stopped.retry_period == (None if period_s is None else timedelta(seconds=period_s))
+    assert (connecting.used_up_attempts, connecting.retry_period) == (False, None)

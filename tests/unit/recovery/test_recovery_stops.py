@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.cluster.stops import stop_cause
-from services.shared.topology.channel import ApplierWorker, ChannelSettings, ThreadState
+from services.shared.topology.channel import ApplierWorker, ThreadState
 from services.shared.topology.instance import Setback
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import NOW, PROCESS, gtids, replica
@@ -20,8 +21,8 @@ UNSTARTED = {**NO_RECEIVER, **NO_APPLIER, "never_started": True}
 RESTARTED = {**UNSTARTED, "process": PROCESS + 60}
 
 
-def ended(text: str, number: int = 2003) -> dict[str, Any]:
-    return {**NO_RECEIVER, "io_errno": number, "io_error": text, "settings": ChannelSettings(retry_count=10)}
+def ended(number: int = 2003, **facts: Any) -> dict[str, Any]:
+    return {**NO_RECEIVER, "io_errno": number, **facts}
 
 
 def failed(*numbers: int) -> dict[str, Any]:
@@ -43,14 +44,13 @@ CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "restart after a stop by hand": (RESTARTED, LASTING, LASTING),
     "restart, then a stop by hand": ({**RESTARTED, "never_started": False}, None, LASTING),
     "another source was set": (UNSTARTED, PASSING, LASTING),
-    "last attempt": (ended("This was attempt 10/10, with a delay"), None, PASSING),
-    "stopped between attempts": (ended("This was attempt 9/10, with a delay"), None, LASTING),
-    "last attempt of an old version": (ended("- retry-time: 60 retries: 10 message:"), None, PASSING),
-    "last attempt, then a stop by hand": ({**ended("This was attempt 10/10"), **NO_APPLIER}, PASSING, LASTING),
-    "wrong password": (ended("This was attempt 10/10", 1045), None, LASTING),
-    "few attempts of MariaDB": (ended("- retry-time: 1  maximum-retries: 3  message:"), None, PASSING),
-    "the default of MariaDB": (ended("- retry-time: 60  maximum-retries: 100000  message:"), None, LASTING),
-    "purged": (ended("", 1236), None, LASTING),
+    "last attempt": (ended(used_up_attempts=True), None, PASSING),
+    "stopped between attempts": (ended(), None, LASTING),
+    "last attempt, then a stop by hand": ({**ended(used_up_attempts=True), **NO_APPLIER}, PASSING, LASTING),
+    "wrong password": (ended(1045, used_up_attempts=True), None, LASTING),
+    "few attempts of MariaDB": (ended(retry_period=timedelta(seconds=3)), None, PASSING),
+    "the default of MariaDB": (ended(retry_period=timedelta(minutes=100_000)), None, LASTING),
+    "purged": (ended(1236), None, LASTING),
     "deadlock": (failed(1213), None, PASSING),
     "lock timeout of an earlier worker": (failed(3030, 1205), None, PASSING),
     "lock timeout, then a stop by hand": ({**failed(1205), **NO_RECEIVER}, PASSING, LASTING),

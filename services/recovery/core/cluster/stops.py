@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.cluster.classify import new_setback
@@ -22,11 +20,6 @@ _LOCK_ERRORS: Final = frozenset({1205, 1213})
 """A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
 _AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
 """Errors of a parallel worker that has stopped only because an earlier transaction has failed."""
-_ATTEMPT: Final = re.compile(r"This was attempt (\d{1,20})/(\d{1,20})")
-_RETRIES: Final = re.compile(r"\sretries: (\d{1,20})")
-"""MySQL before 8.0.33 states the number of the attempt without the limit."""
-_LIMITS: Final = re.compile(r"retry-time: (\d{1,6})\s+maximum-retries: (\d{1,6})\b")
-"""MariaDB states no such number."""
 
 
 def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
@@ -61,9 +54,5 @@ def _has_used_up_attempts(channel: ReplicationChannel) -> bool:
     """An IO thread that an operator stops between two attempts keeps its error too, so the number is not enough."""
     if channel.io_errno not in NETWORK_ERRORS | TOO_MANY_CONNECTIONS:
         return False
-    if limits := _LIMITS.search(channel.io_error):
-        return timedelta() < timedelta(seconds=int(limits[1]) * int(limits[2])) < SHORTEST_RETRY_PERIOD
-    if attempt := _ATTEMPT.search(channel.io_error):
-        return 0 < int(attempt[2]) <= int(attempt[1])
-    retries, most = _RETRIES.search(channel.io_error), channel.settings.retry_count if channel.settings else None
-    return retries is not None and most is not None and 0 < most <= int(retries[1])
+    gives_up_soon = channel.retry_period is not None and channel.retry_period < SHORTEST_RETRY_PERIOD
+    return channel.used_up_attempts or gives_up_soon
