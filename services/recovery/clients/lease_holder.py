@@ -73,7 +73,7 @@ class LeaseHolder:
         self._checked: LeaseState | None = None  # Written by the thread of `LeaseChecks` only.
         self._used_ns = -_IN_USE_NS
         self.used = threading.Event()
-        """Set whenever a guard checks the lease."""
+        """Set whenever a guard checks the lease, and when `live` is read while the stream is late."""
         self._spoke_ns = -_HUNG_NS
         self._was_able = False
         self._late_ns = 0
@@ -119,7 +119,8 @@ class LeaseHolder:
 
     @property
     def live(self) -> bool:
-        state = self._current()
+        """Whether work may start. If the stream is late, the question also wakes `LeaseChecks`."""
+        state = self._current_in_use() if self._state is not None and self.is_late else self._current()
         if state is None or state.boot_id != self._boot_id:
             return False
         return self._clock_ns() + MARGIN_NS < state.valid_until_ns
@@ -229,10 +230,11 @@ def _pause() -> bool:
 
 
 class LeaseChecks:
-    """Keeps the lease alive from a thread, and learns how long it is valid, while work under it is running.
+    """Keeps the lease alive from a thread, and learns how long it is valid, while work runs or is about to start.
 
-    The event loop learns this from a stream. With hundreds of findings, or with little processor time, it may read the
-    stream later than the lease lasts, and all recoveries would stop although the lease is held.
+    The event loop learns this from a stream. It reads one message in several iterations, so after the start of a large
+    fleet, with hundreds of findings, or with little processor time, it falls behind by seconds. All recoveries would
+    stop, and none would start, although the lease is held.
     """
 
     def __init__(self, holder: LeaseHolder, open_one: Callable[[], grpc.Channel]) -> None:

@@ -161,6 +161,16 @@ async def test_lease_stays_valid_while_the_event_loop_is_busy() -> None:
             assert guard.lost() == ""
 
 
+async def test_work_can_start_while_the_stream_is_late() -> None:
+    clock = AheadClock()
+    async with held(clock_ns=clock) as (_, holder, _changes):
+        assert holder.live
+        assert holder.in_use is None, "nothing is checked while the stream is on time"
+        with checked(holder, clock):
+            clock.ahead_ns = 61_000_000_000
+            await eventually(holder.guard, within=10)
+
+
 async def test_lost_lease_stops_work_and_another_one_is_acquired() -> None:
     async with held() as (consensus, holder, changes):
         guard = holder.guard()
