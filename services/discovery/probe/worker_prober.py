@@ -2,6 +2,9 @@
 
 Each server belongs to one process. While that is not ready (it starts, or it has ended and is started again), its
 servers are probed in this process, as in a small fleet. So the end of a process never counts as a failure of servers.
+
+Servers that were read before the fleet needed processes move at their next full probe. A move takes a new login and a
+full probe, and would repeat a fifth of the first round of 10,000 servers.
 """
 
 from __future__ import annotations
@@ -204,6 +207,7 @@ class WorkerProber:
         self._workers: list[_Worker] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._places: dict[InstanceKey, _Worker | None] = {}  # Where each server was probed last; None = here.
+        self._staying: set[InstanceKey] = set()  # Those that are probed here until their next full probe.
         self._start(processes or 0)
 
     def _start(self, count: int) -> None:
@@ -212,14 +216,18 @@ class WorkerProber:
             self._workers.append(worker)
             self._tasks.append(asyncio.create_task(worker.run()))
 
-    def _place(self, key: InstanceKey) -> _Worker | None:
+    def _place(self, key: InstanceKey, depth: ProbeDepth) -> _Worker | None:
         """Return the process that probes a server now; one that did so before closes its connection."""
         before = self._places.get(key)
         if not self._workers:
             self._places[key] = None
             if self._automatic and len(self._places) >= MANY_SERVERS:
                 self._start(min(max(len(os.sched_getaffinity(0)) - 1, 1), MOST_AUTOMATIC))
+                self._staying = set(self._places)
             return None
+        if key in self._staying and depth is not ProbeDepth.FULL:
+            return None
+        self._staying.discard(key)
         worker: _Worker | None = self._workers[
             zlib.crc32(b"%b:%d" % (key.host.encode(), key.port)) % len(self._workers)
         ]
@@ -234,7 +242,7 @@ class WorkerProber:
         self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
     ) -> ProbeResult:
         """Probe a server; see `ports.Prober.probe`."""
-        while (worker := self._place(key)) is not None:
+        while (worker := self._place(key, depth)) is not None:
             try:
                 return await worker.probe(key, depth, deadline, slot, on_long)
             except _WorkerEnded:
@@ -256,6 +264,7 @@ class WorkerProber:
 
     def forget(self, key: InstanceKey) -> None:
         """Close the connection to a server."""
+        self._staying.discard(key)
         self._forget_at(self._places.pop(key, None), key)
 
     def _forget_at(self, worker: _Worker | None, key: InstanceKey) -> None:

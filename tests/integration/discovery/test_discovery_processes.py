@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from datetime import datetime, timedelta
 
@@ -15,7 +15,7 @@ from lab.eventually import eventually
 from lab.nodes.processes import children_of
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import Pool, Rank, Slot
-from services.discovery.probe.worker_prober import WorkerProber
+from services.discovery.probe.worker_prober import MANY_SERVERS, WorkerProber
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -53,10 +53,12 @@ class Local:
     async def close(self) -> None: ...
 
 
-async def failures(prober: WorkerProber) -> int:
-    """Probe all servers at once; return how many probes failed, which are those of another process."""
+async def failures(
+    prober: WorkerProber, servers: Sequence[InstanceKey] = SERVERS, depth: ProbeDepth = ProbeDepth.ROUTINE
+) -> int:
+    """Probe servers at once; return how many probes failed, which are those of another process."""
     slot, deadline = Slot(Pool.ROUTINE, Rank.LEAF), timedelta(seconds=5)
-    probes = (prober.probe(key, ProbeDepth.ROUTINE, deadline, slot, lambda: None) for key in SERVERS)
+    probes = (prober.probe(key, depth, deadline, slot, lambda: None) for key in servers)
     return sum(isinstance(each.outcome, ProbeFailure) for each in await asyncio.gather(*probes))
 
 
@@ -89,3 +91,16 @@ async def test_servers_of_a_process_that_ends_or_hangs_are_probed_here_until_it_
         await eventually(lambda: all_fail(prober), within=20)
         assert children_of(os.getpid(), "probe.worker") not in ([first], [])
     assert children_of(os.getpid(), "probe.worker") == []
+
+
+async def test_servers_that_were_read_before_the_fleet_needed_processes_move_at_their_next_full_probe() -> None:
+    first = [InstanceKey(f"127.1.{number // 250}.{1 + number % 250}", 1) for number in range(MANY_SERVERS)]
+    prober = WorkerProber(Local(), ShiftedClock(), lambda *_: None, None)
+    try:
+        assert await failures(prober, first, ProbeDepth.FULL) == 0
+        await eventually(lambda: all_fail(prober), within=20)
+        assert await failures(prober, first) == 0
+        await eventually(lambda: failures(prober, first[:1], ProbeDepth.FULL), within=20)
+        assert await failures(prober, first) == 1
+    finally:
+        await prober.close()
