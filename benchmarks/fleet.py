@@ -4,7 +4,8 @@ All services run as processes with default settings. The fleet is scripted (see 
 servers in four data centres, whose positions move all the time; two clusters are real. For each size:
 
 - from the start of the node until all primaries are in the directory;
-- `kill -9` of one real primary as soon as it is published, while others are not: the outage as below;
+- `kill -9` of one real primary as soon as it is published, while others are not: the outage as below, or `null` with
+  the reason if that primary was not published in time;
 - `REST` seconds later (5), for `SECONDS`, the processor time of each service, and of the fleet itself, which shares
   the cores; the age of the readings; resident memory. First logins and rehearsals go on for minutes after the start;
 - the number of metric series, for Prometheus;
@@ -36,7 +37,7 @@ import grpc
 from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 
-from benchmarks.report import progress, report, report_value
+from benchmarks.report import progress, report, report_missing, report_value
 from benchmarks.wire_fleet import CENTER_PATTERN, PORT, layout
 from lab import Fleet, Lab
 from lab.eventually import eventually
@@ -56,6 +57,7 @@ _NICE: Final = 5
 _CALL_S: Final = 20.0
 _TOPOLOGY_CALL_S: Final = 60.0
 _SUCCESSOR_WITHIN_S: Final = 60.0
+_EARLY_KILL: Final = "early_kill_to_successor_s"
 _CENTER: Final = 2
 _CENTER_WITHIN_S: Final = 60.0
 _COMMANDS: Final = (("status",), ("topology",), ("status", "--full"))
@@ -191,8 +193,11 @@ async def measure_start(found: Scene, within_s: float, *, with_kill: bool) -> bo
             count = len(primaries)
             if with_kill and found.early.primary.endpoint in primaries.values():
                 with_kill = False
-                tasks.create_task(measure_kill(found, found.early, "early_kill_to_successor_s", published=count))
+                tasks.create_task(measure_kill(found, found.early, _EARLY_KILL, published=count))
         found.value("start_to_all_published_s", time.monotonic() - began, published=count)
+    if with_kill:
+        reason = f"its primary was not published within {within_s:.0f} s"
+        report_missing(BENCH, "node", _EARLY_KILL, reason, **found.facts, published=count)
     return count == total
 
 

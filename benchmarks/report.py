@@ -33,6 +33,11 @@ def report_value(bench: str, mode: str, metric: str, value: float, **facts: obje
     _print({"bench": bench, "mode": mode, "metric": metric, **facts, "value": round(value, 3)})
 
 
+def report_missing(bench: str, mode: str, metric: str, reason: str, **facts: object) -> None:
+    """Print a metric that could not be measured, with the reason."""
+    _print({"bench": bench, "mode": mode, "metric": metric, **facts, "value": None, "reason": reason})
+
+
 def progress(text: str) -> None:
     """Say how far it is."""
     sys.stderr.write(text + "\n")
