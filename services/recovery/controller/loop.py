@@ -2,13 +2,15 @@
 
 All automatic work starts in `_carry_out`. `consider` is called whenever something has changed. Clusters with a new
 finding are decided at once, the most urgent first; all others at intervals that depend on the size of the fleet (see
-`SurveyPace`). Each recovery runs in its own task, at most one per cluster.
+`SurveyPace`). New clusters are published in batches, which do not wait for these intervals. Each recovery runs in its
+own task, at most one per cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -60,10 +62,10 @@ _SKIPPING_S: Final = 0.5
 _MOST_PUBLISHING: Final = 16
 """Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each
 would be repeated only after a pause."""
-_MOST_PUBLISHING_FIRST: Final = 12
-"""How many of these may be the first of their clusters. After a start, thousands are due at once."""
-_FIRST_PUBLICATION_PAUSE_S: Final = 1.0
-"""How long such a publication waits for a failover: it changes every member, in each service, ahead of the failure."""
+_BATCH_SIZE: Final = 12
+"""How many new clusters are published at the same time. After a start, thousands are due at once."""
+_BATCH_PAUSE_S: Final = 1.0
+"""How often that batch is refilled during a failover: a first publication changes every member, in each service."""
 _SURVEY_PAUSE_S: Final = 0.02
 """During a failover, the pause between two slices of a survey that has only clusters without findings left."""
 
@@ -98,8 +100,11 @@ class RecoveryApp:
         self._skipping_since_s: float | None = None
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
-        self._publishing_first = asyncio.Semaphore(_MOST_PUBLISHING_FIRST)
-        self._awaiting_publication: dict[str, asyncio.Task[object] | None] = {}
+        self._new_clusters: dict[str, None] = {}
+        """Clusters that wait for their first publication, longest first. A recovery may start in them."""
+        self._batch: set[str] = set()
+        """Clusters whose first publication is running."""
+        self._batch_s = -math.inf
         self._recording: set[str] = set()
         """Clusters whose work is no recovery, but only changes their record."""
         self._handled_findings: dict[InstanceKey, Finding] = {}
@@ -117,7 +122,8 @@ class RecoveryApp:
                 self._changed.clear()
                 complete = await self._consider()
                 # Block periods end without an event, and postponed work continues after a pause.
-                tick_s = _SHORT_TICK_S if self._is_crowded or self._unanswered_failures() else _TICK_S
+                is_postponed = self._is_crowded or (self._new_clusters and self._state.leadership.local)
+                tick_s = _SHORT_TICK_S if is_postponed or self._unanswered_failures() else _TICK_S
                 with suppress(TimeoutError):
                     async with asyncio.timeout(tick_s if complete else min(tick_s, self._pace.rest_s)):
                         await self._changed.wait()
@@ -146,6 +152,7 @@ class RecoveryApp:
                 await self._survey()
             except Exception:  # What one server reports must not end the recoveries of others.
                 log.exception("recovery.survey_failed")
+            await self._publish_new_clusters()
             self._pace.end()
         return everything
 
@@ -162,6 +169,7 @@ class RecoveryApp:
             self._urgent |= failures
             self._retry_s = monotonic_s() + _RETRY_PAUSE_S * len(failures)
         await self._act_on_news()
+        await self._publish_new_clusters()
 
     def _unanswered_failures(self) -> dict[str, None]:
         """Return the clusters whose primary has just failed, and in which this leader runs nothing.
@@ -240,13 +248,12 @@ class RecoveryApp:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}", promotes=True)
         for server in decision.cancels_changes:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}")
-        if decision.procedure is not None and (queued := self._awaiting_publication.pop(cluster_id, None)):
-            queued.cancel()  # It occupies the cluster, and hundreds may be ahead of it.
         if cluster_id in self._recoveries.clusters:
             return False
         record = self._state.primaries.get(cluster_id)
         if decision.publish is not None and record is None:
-            return self._start_recording(cluster_id, partial(self._publish_first, cluster_id))
+            self._new_clusters[cluster_id] = None
+            return False
         if decision.publish is not None:
             return self._start_recording(cluster_id, partial(self.publish, cluster_id, record, decision.publish))
         if (action := decision.procedure) is not None:
@@ -271,6 +278,7 @@ class RecoveryApp:
                 await write()
             finally:
                 self._recording.discard(cluster_id)
+                self._batch.discard(cluster_id)
 
         if is_started := self._recoveries.start(cluster_id, work):
             self._recording.add(cluster_id)
@@ -305,7 +313,8 @@ class RecoveryApp:
         for cluster_id in self.decisions.unsettled():
             if self._pace.must_yield:
                 await self._yield_to_failovers(cluster_id)
-            waits += self._step(cluster_id)
+            if not self._awaits_publication(cluster_id) or self.decisions.has_findings(cluster_id):
+                waits += self._step(cluster_id)
         if self._state.leadership.local:
             self._note_unpublished()
         now = utc_now()
@@ -333,15 +342,30 @@ class RecoveryApp:
         if self._unpublished.due(reasons, utc_now()):
             log.info("recovery.not_published", extra={"clusters": sum(reasons.values()), "reasons": dict(reasons)})
 
-    async def _publish_first(self, cluster_id: str) -> None:
-        """Publish a new cluster in its turn, by the readings of that moment."""
-        self._awaiting_publication[cluster_id] = asyncio.current_task()
-        async with self._publishing_first:
-            if self._state.is_failing_over(utc_now()):
-                await asyncio.sleep(_FIRST_PUBLICATION_PAUSE_S)
-            del self._awaiting_publication[cluster_id]
-            if cluster_id not in self._state.primaries and (writer := self.decisions.decision_for(cluster_id).publish):
-                await self.publish(cluster_id, None, writer)
+    @property
+    def has_new_clusters(self) -> bool:
+        """Whether clusters wait for this node to publish them. They are not protected yet: other work should wait."""
+        return bool(self._new_clusters) and self._state.ready and self.node.may_act
+
+    def _awaits_publication(self, cluster_id: str) -> bool:
+        return cluster_id in self._batch or (cluster_id in self._new_clusters and self.has_new_clusters)
+
+    async def _publish_new_clusters(self) -> None:
+        """Fill the batch of running first publications, each by the readings of this moment."""
+        if not self.has_new_clusters or len(self._batch) == _BATCH_SIZE:
+            return
+        if monotonic_s() < self._batch_s + _BATCH_PAUSE_S and self._state.is_failing_over(utc_now()):
+            return
+        self._batch_s = monotonic_s()
+        while self.has_new_clusters and len(self._batch) < _BATCH_SIZE:
+            cluster_id = next(iter(self._new_clusters))
+            del self._new_clusters[cluster_id]
+            writer = None if cluster_id in self._state.primaries else self.decisions.decision_for(cluster_id).publish
+            if writer is None:
+                if self._pace.must_yield:  # Only here: calls that are sent together are committed together.
+                    await self._pace.yield_to_loop()
+            elif self._start_recording(cluster_id, partial(self.publish, cluster_id, None, writer)):
+                self._batch.add(cluster_id)
 
     async def publish(self, cluster_id: str, record: ClusterRecord | None, writer: Instance) -> None:
         """Record a writer as the primary without a recovery; does nothing without the lease."""

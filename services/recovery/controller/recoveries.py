@@ -440,7 +440,9 @@ _SLICE_S: Final = 0.005
 _FREE_S: Final = 0.005
 """A complete check that takes no longer is never delayed; this covers up to a thousand instances."""
 _REST: Final = 9
-"""A longer check is followed by a pause of this many times its duration, so checks use at most a tenth of the time."""
+"""A longer check is followed by a pause of this many times its duration, so checks use a tenth of the time."""
+_LONGEST_REST_S: Final = 3.0
+"""The limit of that pause. After a start every cluster is decided, which takes seconds, and a fence may be due next."""
 
 _AT_ONCE: Final = 4
 """Maximum number of recoveries that make progress at the same time. With eight on two cores, none had ended when four
@@ -509,4 +511,4 @@ class SurveyPace:
         """End a check; the next one is due after a pause."""
         now_s = monotonic_s()
         self._worked_s += now_s - self._begun_s
-        self._due_s = now_s + _REST * self._worked_s if self._worked_s > _FREE_S else now_s
+        self._due_s = now_s + min(_REST * self._worked_s, _LONGEST_REST_S) if self._worked_s > _FREE_S else now_s

@@ -2,8 +2,8 @@
 
 A cluster is assessed when its evidence changes, and at its deadline, because gates open and alarms begin without an
 event. New positions are no evidence. A rehearsal takes milliseconds, so rehearsals have a budget of CPU time and pause
-for failovers. A cluster that waits for its rehearsal is not ready. Rehearsals for advice have a budget of their own,
-for the time in which they block the event loop.
+for failovers and first publications. A cluster that waits for its rehearsal is not ready. Rehearsals for advice have a
+budget of their own, for the time in which they block the event loop.
 """
 
 from __future__ import annotations
@@ -67,8 +67,8 @@ _TICK_S: Final = 0.5
 _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
-_PAUSE_IN_FAILOVER_S: Final = 0.03
-"""The pause after such a slice while a failover is running; otherwise it is as long as the slice."""
+_LONG_PAUSE_S: Final = 0.03
+"""The pause after such a slice while more urgent work is running; otherwise it is as long as the slice."""
 _REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
 """Least interval of rehearsals while only positions change: in a small fleet, and in a large one."""
 _MOST_UNREAD: Final = 120
@@ -238,7 +238,7 @@ class HealthMonitor:
             if health != self.clusters.get(cluster_id):
                 changed.append(health)
             if monotonic_s() - slice_start_s > _SLICE_S:
-                await asyncio.sleep(_PAUSE_IN_FAILOVER_S if state.is_failing_over(self._now()) else _SLICE_S)
+                await asyncio.sleep(_LONG_PAUSE_S if self._must_wait() else _SLICE_S)
                 slice_start_s = monotonic_s()
 
         removed = sorted(self.clusters.keys() - evidence.keys())
@@ -255,6 +255,10 @@ class HealthMonitor:
             self._watchers.publish(
                 pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed)
             )
+
+    def _must_wait(self) -> bool:
+        """Return whether a failover or the first publication of clusters needs the processor."""
+        return self._app.has_new_clusters or self._state.is_failing_over(self._now())
 
     def _forget(self, cluster_id: str) -> None:
         for results in (self.clusters, self._assessed, self._rehearsed, self._rejoining, self._lags):
@@ -273,7 +277,7 @@ class HealthMonitor:
 
     def _turns(self) -> Iterator[str]:
         """Yield a few clusters of each kind that are due although their evidence has not changed."""
-        if (self._waiting or self._unadvised) and not self._state.is_failing_over(self._now()):
+        if (self._waiting or self._unadvised) and not self._must_wait():
             for queue, budget in ((self._waiting, self._rehearsal_budget), (self._unadvised, self._advice_budget)):
                 yield from islice(queue, _TURNS_PER_TICK if budget.exceeds() else 0)
         now_s, overdue = monotonic_s(), defaultdict[_Interval, list[tuple[float, str]]](list)
@@ -415,7 +419,7 @@ class HealthMonitor:
             return conditions
         conditions = deepcopy(conditions)
         causes = [cause for cause in causes_of(conditions) if cause.instance]
-        if budget is None or self._state.is_failing_over(self._now()):
+        if budget is None or self._must_wait():
             self._unadvised[cluster_id] = None
             known = {(cause.type, cause.reason, cause.instance): cause.advice for cause in causes_of(earlier)}
             for cause in causes:
@@ -459,7 +463,7 @@ class HealthMonitor:
         subject = policy, primary.key, {replica.key for replica in replicas if not replica.reading.has_failed}
         is_valid = age_s < 3 * max(interval_s, _Interval.HEALTHY.value)
         reserve_s = BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
-        if self._rehearsal_budget.exceeds(reserve_s) and not self._state.is_failing_over(self._now()):
+        if self._rehearsal_budget.exceeds(reserve_s) and not self._must_wait():
             self.rehearsal_count += 1
             earlier = last.dry_run if last and last.version == version else None
             with self._rehearsal_budget.charged():

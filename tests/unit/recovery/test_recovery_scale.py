@@ -6,23 +6,32 @@ import asyncio
 import gc
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
 
 import pytest
+from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
+from services.recovery.core.cluster.notes import notes_of_publication
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.recovery import JournalRecord
+from services.recovery.health.group import GroupView
+from services.recovery.health.monitor import HealthMonitor
 from services.shared.registry.items import Scope
+from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.instance import Setback
+from services.shared.topology.server import GroupState
 from tests.support.recovery.fakes import FakeConsensus
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.large_fleet import PER_CLUSTER, LargeFleet
 from tests.support.recovery.node import Node, quiet, running
-from tests.support.recovery.topologies import NOW
+from tests.support.recovery.topologies import NOW, UNREADABLE, P, key, primary, replica
 
 SERVERS: Final = 3_000
+STARTED: Final = 1_700_000_000
 LONGEST_S: Final = 0.1
 """A third of the time for which the lease is known to be valid, as CPU time.
 
@@ -85,6 +94,43 @@ async def test_failover_does_not_wait_for_the_first_publications_of_other_cluste
         node.node_state.replace_topology(snapshot)
         node.find(finding)
         assert (await node.closed()).state.promoted
+
+
+async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() -> None:
+    count = 40
+    large = LargeFleet.of(count * PER_CLUSTER)
+    servers = [replace(server, process=STARTED) for server in large.snapshot.instances.values()]
+    consensus = SlowFirstPublications()
+    node = Node(FakeFleet(*servers), consensus=consensus)
+    node.node_state.replace_topology(large.snapshot.with_instances(servers))
+    monitor = HealthMonitor(node.app, lambda: GroupView(NodeReport(node="node1"), None))
+    async with running(node):
+        await quiet(node)
+        await monitor.refresh()
+        assert monitor.rehearsal_count == 0, "a rehearsal would be repeated after the publication"
+        consensus.is_open.set()
+        await eventually(lambda: len(consensus.primaries) == count, within=10)
+        await quiet(node)
+    assert {record.version for record in consensus.primaries.values()} == {1}
+    assert {member.process for record in consensus.primaries.values() for member in record.members} == {STARTED}
+    assert node.app.decisions.count <= 3 * count
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        {"read_only": False},
+        {"reading": UNREADABLE},
+        {"channels": (ReplicationChannel(P, io_state=ThreadState.OFF),)},
+        {"group": GroupState("group")},
+        {"setback": Setback(NOW)},
+    ],
+)
+def test_first_publication_confirms_no_replica_that_needs_a_decision(facts: dict[str, Any]) -> None:
+    plain = replica("a", io_state=ThreadState.ON, process=STARTED)
+    servers = (primary(), plain, replace(plain, key=key("b"), server_uuid="other", **facts))
+    _, *replicas = notes_of_publication(None, servers, servers[0])
+    assert [note.process for note in replicas] == [STARTED, 0]
 
 
 @pytest.mark.slow

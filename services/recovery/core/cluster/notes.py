@@ -103,6 +103,8 @@ def notes_of_publication(
             notes.append(replace(member, role=Role.DEPOSED))
         elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
             notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
+        elif record is None and recovery is None and _is_plain_replica(server):
+            notes.append(replace(member, process=server.process))  # Otherwise a second log entry would confirm it.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
             notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
@@ -113,6 +115,12 @@ def notes_of_publication(
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
     return notes if record is None or recovery is None else _with_skipped(notes, record, servers, primary, recovery)
+
+
+def _is_plain_replica(server: Instance) -> bool:
+    """Return whether a server responds, is read-only and replicates, is in no group, and was never set back."""
+    is_replica = server.reading.last_check_valid and server.read_only is True and server.replicating
+    return is_replica and server.group is None and server.setback is None
 
 
 def _with_skipped(
