@@ -169,7 +169,7 @@ class Cluster:
         for member, name in self.subclusters.items():
             replicates = member.running and member.channel.replicates
             source = self.world.server_at(member.channel.info.source) if replicates else None
-            if source is not None and self.subclusters[source] != name and member not in self.strays:
+            if source in self.subclusters and self.subclusters[source] != name and member not in self.strays:
                 if source is not self.published or name in followed:
                     yield f"{member} of {name} follows {source}"
                 followed.add(name)

@@ -15,6 +15,7 @@ from services.recovery.core.steps.operations import (
     SetFilters,
     SetReadOnly,
     StopReplica,
+    Threads,
 )
 from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.applier import end_waiting_appliers
@@ -91,7 +92,7 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
                 continue
             case ResetReplica(channel=name):
                 present, in_use, applying = present - {name}, in_use - {name}, applying - {name}
-            case StopReplica() if not work.session.dialect.mariadb:
+            case StopReplica(threads=Threads.BOTH) if not work.session.dialect.mariadb:
                 end_waiting_appliers(work, operation.channel)
             case SetFilters() if operation.channel in applying:
                 continue

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from datetime import timedelta
 from typing import Final
 
 from services.shared.registry.policy import Durability, value_text
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import SemiSync
 
 NO_FALLBACK: Final = timedelta(hours=1)
@@ -32,7 +33,25 @@ def never_falls_back(state: SemiSync) -> bool:
     return bool(waits) and (state.timeout or timedelta()) >= NO_FALLBACK
 
 
-def why_not_in_force(durability: Durability, primary: Instance, members: Iterable[Instance]) -> str:
+def outside_replicas(primary: Instance, members: Collection[Instance]) -> list[InstanceKey]:
+    """Return the servers and programs that read the binary log of a primary, and are not members of its cluster."""
+    known_ids = {member.server_id for member in members}
+    return [report.key for report in primary.replica_reports if not report.idle and report.server_id not in known_ids]
+
+
+def outside_acknowledger_count(primary: Instance, members: Collection[Instance]) -> int:
+    """Return how many of the `outside_replicas` acknowledge. A source reports only the number of all that do."""
+    connected_ids = {report.server_id for report in primary.replica_reports if not report.idle}
+    own_count = sum(may_acknowledge(member) for member in members if member.server_id in connected_ids)
+    return max(0, min((primary.semi_sync.clients or 0) - own_count, len(outside_replicas(primary, members))))
+
+
+def commits_without_members(primary: Instance, members: Collection[Instance]) -> bool:
+    """Return whether acknowledgements from outside its cluster are enough for a commit of a primary."""
+    return outside_acknowledger_count(primary, members) >= (primary.semi_sync.wait_for_replica_count or 1)
+
+
+def why_not_in_force(durability: Durability, primary: Instance, members: Collection[Instance]) -> str:
     """Return how the commits of a primary differ from a durability; empty if they do not."""
     state = primary.semi_sync
     if durability is Durability.ASYNC:
@@ -49,6 +68,8 @@ def why_not_in_force(durability: Durability, primary: Instance, members: Iterabl
         return "it does not wait while no replica is connected"
     if state.wait_point != AFTER_SYNC:
         return f"its wait point is {state.wait_point or 'unknown'}"
+    if durability.is_strict and commits_without_members(primary, members):
+        return "a server outside the cluster acknowledges its commits"
     if durability is Durability.STRICT_CROSS_SITE:
         if not primary.data_center:
             return "its site is unknown"

@@ -23,6 +23,14 @@ pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
 _IMPORTED = 1_000_000
 """The first row of the other team."""
+_REPLICA_SIDE = {
+    Flavor.MYSQL: (
+        "--plugin-load-add=semisync_source.so",
+        "--plugin-load-add=semisync_replica.so",
+        "--rpl-semi-sync-replica-enabled=ON",
+    ),
+    Flavor.MARIADB: ("--rpl-semi-sync-slave-enabled=ON",),
+}
 
 
 async def _channels(server: LabInstance) -> list[str]:
@@ -38,6 +46,14 @@ async def _has_imported(server: LabInstance, source: LabInstance) -> bool:
 async def _is_importing(server: LabInstance) -> bool:
     (row,) = await server.query("SHOW REPLICA STATUS" if server.flavor is Flavor.MYSQL else "SHOW ALL SLAVES STATUS")
     return [state for column, state in row.items() if column.endswith("_Running")] == ["Yes", "Yes"]
+
+
+async def _await_acknowledgers(source: LabInstance, count: int) -> None:
+    async def has_count() -> bool:
+        (clients,) = await source.query("SHOW GLOBAL STATUS WHERE Variable_name REGEXP '^Rpl_semi_sync_.*_clients'")
+        return int(clients["Value"]) == count
+
+    await eventually(has_count, within=30)
 
 
 async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
@@ -56,7 +72,7 @@ async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a x", flavor=flavor)
+    fleet = await lab.deploy("p -> a x", flavor=flavor, options=_REPLICA_SIDE[flavor])
     source = fleet["x"]
     await make_outside_source(source, [fleet["p"], fleet["a"]])
     account = source.credentials.replication
@@ -66,7 +82,9 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
 
         with Writer([source], first_id=_IMPORTED, pause_s=0.02), Writer([fleet["p"], fleet["a"]], pause_s=0.02):
             assert "not accepted as an upstream" in await operator.run("switchover shop --to {a}", code=1)
+            await _await_acknowledgers(source, 1)
             await operator.run("cluster upstream accept shop")
+            await _await_acknowledgers(source, 0)
             assert f"upstream-{account.user}" in await operator.run("switchover shop --to {a}", code=1)
             assert await is_replicating(fleet["p"])
 
@@ -75,6 +93,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
             assert (await _channels(fleet["a"]), await _channels(fleet["p"])) == (["legacy"], [""])
             await operator.await_roles("shop", {"p": "replica", "a": "primary"})
         await eventually(partial(_has_imported, fleet["p"], source), within=20)
+        await _await_acknowledgers(source, 0)
 
         with Writer([source], first_id=2 * _IMPORTED, pause_s=0.02):
             fleet["a"].kill()
@@ -90,6 +109,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
         await operator.run("roll shop -- true")
         await operator.await_roles("shop", {"p": "replica", "a": "primary"})
         assert await _is_importing(fleet["a"])
+        await _await_acknowledgers(source, 0)
         (status,) = await fleet["a"].query(
             "SHOW REPLICA STATUS" if flavor is Flavor.MYSQL else "SHOW ALL SLAVES STATUS"
         )

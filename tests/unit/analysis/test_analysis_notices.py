@@ -16,6 +16,7 @@ from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.recovery.core.cluster.advice import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
+from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Setback, UnreadEndpoint
@@ -571,6 +572,16 @@ def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None
     back = replace(FENCED, flavor=Flavor.MARIADB, executed_gtid_set="0-9-110")
     told = notices(present, R1, back, context=replace(AROUND, recoveries=[ended()]))
     assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ["0-9-109-110"]
+
+
+def test_strict_primary_that_a_server_outside_acknowledges_is_not_durable() -> None:
+    strict = waits(timeout=timedelta(days=1), waits_without_replicas=True, wait_point="AFTER_SYNC", clients=1)
+    acknowledged = replace(strict, replica_reports=REPORTS.replica_reports)
+    context = replace(AROUND, durability=Durability.STRICT)
+    assert A.DURABILITY_REDUCED not in found(strict, R1, context=context)
+    (notice,) = (notice for notice in notices(acknowledged, R1, context=context) if notice.kind is A.DURABILITY_REDUCED)
+    assert "outside the cluster" in notice.seen
+    assert str(NOWHERE) in str(notice.advice)
 
 
 def test_a_fenced_former_primary_can_rejoin() -> None:

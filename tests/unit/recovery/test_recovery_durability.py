@@ -19,17 +19,34 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import EffectKind, ServerEffect
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import LossState, Plan
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, step_on
+from services.recovery.core.procedures.reconcile import option_file_lines
+from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.fence import fence_step
-from services.recovery.core.steps.operations import SetSemiSync
+from services.recovery.core.steps.operations import (
+    Operations,
+    PersistOptions,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+)
 from services.recovery.health.readiness import startup_problem
+from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
-from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.channel import (
+    ChannelSettings,
+    ReplicationChannel,
+    ReplicationFilters,
+    ThreadState,
+    Upstream,
+    UpstreamState,
+)
 from services.shared.topology.convert import key_from_proto, key_to_proto
-from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica
 from services.shared.topology.server import SemiSync, ServerSettings
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
@@ -160,6 +177,75 @@ def test_silent_primary_is_replaced_only_with_every_acknowledgement(
 ) -> None:
     plan = planned(primary(reading=UNREADABLE, semi_sync=WAITS), live("a"), other, cluster=in_force(*listed))
     assert (plan.successor is not None, plan.loss.state is LossState.PROVEN_NONE) == (is_proven, is_proven)
+
+
+@pytest.mark.parametrize(
+    ("connected", "clients", "is_in_force"),
+    [
+        pytest.param("abx", 2, True, id="it does not acknowledge"),
+        pytest.param("abx", 3, False, id="it acknowledges"),
+        pytest.param("ax", 2, False, id="it acknowledges in the place of a replica"),
+    ],
+)
+def test_acknowledgements_from_outside_void_strict_durability(connected: str, clients: int, is_in_force: bool) -> None:
+    servers = {name: live(name, server_id=number) for number, name in enumerate("abx", start=2)}
+    reports = tuple(ReportedReplica(key(name), server_id=servers[name].server_id) for name in connected)
+    members = primary(semi_sync=replace(WAITS, clients=clients), replica_reports=reports), servers["a"], servers["b"]
+    assert (why_not_in_force(Durability.STRICT, members[0], members) == "") is is_in_force
+    assert (planned(*members, cluster=in_force("a", "b")).loss.state is LossState.PROVEN_NONE) is is_in_force
+
+
+IMPORT = ReplicationChannel(key("legacy"), "legacy", io_state=ThreadState.ON, sql_state=ThreadState.ON)
+RESTART = SetSemiSync(replica=False), StopReplica(Threads.IO, "legacy"), StartReplica(Threads.IO, "legacy")
+
+
+def importing(
+    state: UpstreamState = UpstreamState.FOUND, durability: Durability | None = Durability.STRICT, partner: str = ""
+) -> Cluster:
+    cluster = in_force("a", durability=durability)
+    assert cluster.record is not None
+    return replace(cluster, record=replace(cluster.record, upstreams=(Upstream(IMPORT, state),), partner=partner))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "semi_sync", "expected"),
+    [
+        pytest.param(importing(UpstreamState.ACCEPTED, None), ON, RESTART, id="accepted"),
+        pytest.param(importing(), ON, RESTART, id="found"),
+        pytest.param(importing(), replace(ON, replica_enabled=False), RESTART, id="its IO thread still has it"),
+        pytest.param(importing(), replace(ON, replica_status=False), (), id="its IO thread does not have it"),
+        pytest.param(importing(durability=None), ON, (), id="found, and no durability"),
+        pytest.param(importing(UpstreamState.ACCEPTED, partner=uuid(2)), ON, (), id="co-primary"),
+    ],
+)
+def test_running_import_stops_acknowledging(cluster: Cluster, semi_sync: SemiSync, expected: Operations) -> None:
+    steps = upstream_steps(primary(semi_sync=semi_sync, upstreams=(IMPORT,)), cluster, is_primary=True)
+    assert tuple(operation for step in steps for operation in step.operations) == expected
+
+
+def test_next_leader_starts_an_import_that_was_stopped_to_end_its_acknowledgements() -> None:
+    server = primary(reading=READ, semi_sync=OFF, upstreams=(replace(IMPORT, io_state=ThreadState.OFF),))
+    interrupted = step_on(server, StepKind.UPSTREAM, RESTART, state=StepState.UNKNOWN)
+    plan = plan_upstreams(replace(situation_in(importing(), snapshot(server)), steps=(interrupted,)))
+    assert [step.operations for step in plan.steps] == [RESTART[-1:]]
+
+
+@pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER])
+def test_new_primary_stops_acknowledging_before_it_imports(kind: RecoveryKind) -> None:
+    old = primary(reading=READ, semi_sync=WAITS, upstreams=(IMPORT,))
+    plan = planned(old, live("a"), kind=kind, cluster=importing(UpstreamState.ACCEPTED), any_target=True)
+    (step,) = (step for step in plan.steps if (step.kind, step.instance) == (StepKind.UPSTREAM, key("a")))
+    assert (step.operations[0], step.operations[-1]) == (SetSemiSync(replica=False), StartReplica(channel="legacy"))
+
+
+def test_server_that_may_import_starts_without_acknowledging() -> None:
+    plan = reconciled(importing(), primary(reading=READ, semi_sync=WAITS), live("a"))
+    persisted = {step.instance: saved.options for step in plan.steps for saved in step.operations_of(PersistOptions)}
+    assert [persisted[server]["rpl_semi_sync_replica_enabled"] for server in (P, key("a"))] == ["OFF", "ON"]
+
+    servers = snapshot(mariadb_primary(reading=READ, semi_sync=WAITS), mariadb_replica("a", semi_sync=ON))
+    files = option_file_lines(situation_in(importing(), servers))
+    assert [options["rpl_semi_sync_slave_enabled"] for _, options in files] == ["OFF", "OFF"]
 
 
 @pytest.mark.parametrize(("uptime", "is_promoted"), [(2 * MINUTE, True), (MINUTE / 2, False)])

@@ -28,7 +28,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
-from services.shared.registry.durability import why_not_in_force
+from services.shared.registry.durability import commits_without_members, outside_replicas, why_not_in_force
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -301,8 +301,11 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
     for primary in view.writers:
         state, durability = primary.semi_sync, view.context.durability
         if durability is not None and primary.group is None:
-            if cause := why_not_in_force(durability, primary, view.in_order()):
+            if cause := why_not_in_force(durability, primary, members := view.instances.values()):
                 advice = ACKNOWLEDGING_REPLICA if state.lacks_replicas else NO_ADVICE
+                if durability.is_strict and commits_without_members(primary, members):
+                    names = names_of(outside_replicas(primary, members))
+                    advice = by_hand(f"switch the replica side of semi-sync off on {names}, and restart the IO thread")
                 yield Seen(primary.key, f"durability is {value_text(durability)}, but {cause}", advice)
             continue
         required = max(

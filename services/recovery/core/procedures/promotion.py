@@ -185,7 +185,7 @@ def _roll_back(run: Run) -> Procedure[str]:
     results += yield Together(rest)
     was_stopped = run.recovery.last_step(StepKind.UPSTREAM) or run.is_done(StepKind.FENCE, recovery.failed)
     if was_stopped and not in_doubt and run.old_primary.reading.last_check_valid:
-        upstreams = upstream_steps(replace(run.old_primary, upstreams=()), run.cluster.upstreams, is_primary=True)
+        upstreams = upstream_steps(replace(run.old_primary, upstreams=()), run.cluster, is_primary=True)
         rest += upstreams
         results += yield Together(upstreams)
     problems = [
@@ -227,7 +227,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
     first = [key for key in _followers(run) if key not in last]
 
     # A channel that the promotion has left is stopped with all others, and may have the name of an upstream.
-    upstreams = upstream_steps(run.successor, run.cluster.upstreams, is_primary=True, starts=True)
+    upstreams = upstream_steps(run.successor, run.cluster, is_primary=True, starts=True)
     is_detached = promoted is not None and promoted.reading is not None and not promoted.reading.channels
     beside = upstreams if is_detached else []
 

@@ -15,7 +15,14 @@ from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.durability import acknowledges, desired, enforced, is_disturbed, why_unattainable
+from services.recovery.core.safety.durability import (
+    acknowledges,
+    desired,
+    enforced,
+    imports_asynchronously,
+    is_disturbed,
+    why_unattainable,
+)
 from services.recovery.core.steps.configure import release_step
 from services.recovery.core.steps.operations import (
     InstallSemiSync,
@@ -140,7 +147,9 @@ def _steps(situation: Situation) -> Iterator[Step]:
         yield release_step(primary)
     for server, goal in goals if durability is not None else ():
         is_reached = goal.source == bool(server.semi_sync.source_enabled)
-        if is_reached and dialect_of(server).persists_variables and (options := _unsaved(situation, server, goal)):
+        imports = server.key == primary.key and imports_asynchronously(situation.cluster)
+        at_start = altered(goal, replica=False) if imports else goal
+        if is_reached and dialect_of(server).persists_variables and (options := _unsaved(situation, server, at_start)):
             yield _step(server, "keep these settings after a restart", PersistOptions(options))
 
 
@@ -220,7 +229,7 @@ def option_file_lines(situation: Situation) -> Iterator[tuple[Instance, Mapping[
     """Yield the servers that cannot persist settings, with the options that they are not known to start with.
 
     A file must be right for every role. So the source side is off, and so is the replica side of a server that could
-    be in the site of a primary; primacy enables them after the start.
+    be in the site of a primary, or could import; primacy enables them after the start.
     """
     primary, durability = situation.primary, enforced(situation)
     waits = desired(situation, primary, primary)
@@ -229,6 +238,7 @@ def option_file_lines(situation: Situation) -> Iterator[tuple[Instance, Mapping[
     for server, goal in _goals(situation):
         shares_site = sum(member.data_center == server.data_center for member in situation.servers) > 1
         is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
-        at_start = altered(waits, source=False, replica=bool(goal.source or goal.replica) and not is_local)
+        is_harmless = not (is_local or imports_asynchronously(situation.cluster))
+        at_start = altered(waits, source=False, replica=bool(goal.source or goal.replica) and is_harmless)
         if not dialect_of(server).persists_variables and (options := _unsaved(situation, server, at_start)):
             yield server, options

@@ -76,7 +76,7 @@ def plan_writable(situation: Situation) -> Plan:
         steps[:0] = _removal_of_channels(primary)
     if not steps:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"the writes of {primary.key} are closed")
-    steps += upstream_steps(primary, situation.cluster.upstreams, is_primary=True, starts=restarted or is_owed)
+    steps += upstream_steps(primary, situation.cluster, is_primary=True, starts=restarted or is_owed)
     return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 
 

@@ -108,7 +108,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
         # An import continues while its server is read-only, and may use the channel that the primary needs next.
-        for release in release_steps(run.old_primary, run.cluster.upstreams):
+        for release in release_steps(run.old_primary, run.cluster):
             if not (released := (yield from execute(release))).done:
                 raise Abort(f"nothing was blocked: the upstreams of {primary.key} cannot move: {released.error}")
 

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.safety.durability import imports_asynchronously
 from services.recovery.core.servers.positions import applied_all
 from services.recovery.core.steps.operations import (
     ConnectUpstream,
@@ -56,16 +58,18 @@ def plan_upstreams(situation: Situation) -> Plan:
     """Plan the upstreams of the situation's server; its target is the primary, by default the same server."""
     primary = situation.target or situation.failed
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
-    steps = upstream_steps(situation.primary, situation.cluster.upstreams, is_primary=is_primary, starts=is_resumed)
+    steps = upstream_steps(situation.primary, situation.cluster, is_primary=is_primary, starts=is_resumed)
+    starts = (start for step in situation.steps for start in step.operations_of(StartReplica))
+    if restarts := dict.fromkeys(start for start in starts if start.threads is Threads.IO):
+        # A former leader may have stopped an import that was only found, which no other step starts.
+        steps.append(step_on(situation.primary, StepKind.UPSTREAM, list(restarts), purpose="imports again"))
     if not is_primary and situation.primary.read_only and situation.primary.semi_sync.source_enabled:
         # The applier of a former primary cannot stop while it waits for a replica.
         steps = [replace(step, operations=(SetSemiSync(source=False), *step.operations)) for step in steps]
     return situation.plan(primary, steps, NO_PROMOTION)
 
 
-def upstream_steps(
-    server: Instance, upstreams: Sequence[Upstream], *, is_primary: bool, starts: bool = False
-) -> list[Step]:
+def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, starts: bool = False) -> list[Step]:
     """Return the step that gives a server the upstreams of its role; none if it has them.
 
     Args:
@@ -73,17 +77,37 @@ def upstream_steps(
     """
     operations = [
         operation
-        for upstream in upstreams
+        for upstream in cluster.upstreams
         for operation in _operations(server, upstream, is_primary=is_primary, starts=starts)
     ]
+    if is_primary and imports_asynchronously(cluster):
+        operations[:0] = _stop_acknowledging(server, operations)
     purpose = "has the upstreams of the cluster" if is_primary else "no longer imports"
     return [step_on(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
 
 
-def release_steps(primary: Instance, upstreams: Sequence[Upstream]) -> list[Step]:
+def _stop_acknowledging(primary: Instance, changes: Sequence[Operation]) -> Operations:
+    """Return what precedes changes of the upstreams of a primary, so that none of them acknowledges afterwards.
+
+    An IO thread adopts the setting when it starts. The threads share one status, so all stop before the first starts.
+    The setting itself is not compared, because not every probe reads it.
+    """
+    channels = primary.upstreams if primary.semi_sync.replica_status else ()
+    names = [channel.name for channel in channels if channel.io_state is not ThreadState.OFF]
+    will_import = any(isinstance(change, ConnectUpstream | StartReplica) for change in changes)
+    if primary.semi_sync.replica_enabled is None or not (names or will_import):
+        return ()
+    return (
+        SetSemiSync(replica=False),
+        *(StopReplica(Threads.IO, name) for name in names),
+        *(StartReplica(Threads.IO, name) for name in names),
+    )
+
+
+def release_steps(primary: Instance, cluster: Cluster) -> list[Step]:
     """Return the step that takes the upstreams from a working primary, if this node could create them again."""
-    checks = password_checks(primary, upstreams)
-    steps = upstream_steps(primary, upstreams, is_primary=False)
+    checks = password_checks(primary, cluster.upstreams)
+    steps = upstream_steps(primary, cluster, is_primary=False)
     return [replace(step, operations=(*checks, *step.operations)) for step in steps]
 
 

@@ -14,6 +14,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
 from services.recovery.core.candidates.worst_case import levelled, weaknesses
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.servers.positions import by_position, executed, received, without
@@ -25,7 +26,7 @@ from services.shared.registry.durability import (
     why_not_in_force,
 )
 from services.shared.registry.policy import Durability, LossRule
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel, ThreadState, UpstreamState
 from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -183,6 +184,18 @@ def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync,
     """
     cluster, settings = situation.cluster, desired(situation, primary, primary)
     return (settings,) if cluster.policy.is_strict and cluster.remembered.strict and settings else ()
+
+
+def imports_asynchronously(cluster: Cluster) -> bool:
+    """Return whether the replica side must be off on the primary of a cluster, because it imports.
+
+    That setting applies to all channels of a server, so an import would acknowledge commits of its source, whose
+    failover cannot use them. It is left alone on a co-primary, whose channel from the other one may need it, and where
+    an operator has given primacy neither an upstream nor a durability.
+    """
+    states = {upstream.state for upstream in cluster.upstreams} - {UpstreamState.REMOVED}
+    is_managed = UpstreamState.ACCEPTED in states or cluster.policy.durability is not None
+    return bool(states) and is_managed and not cluster.partner
 
 
 def acknowledges(replica: Instance) -> bool:

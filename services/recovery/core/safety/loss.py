@@ -42,7 +42,7 @@ from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, outside_acknowledger_count
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -208,7 +208,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         return unknown, "the primary stopped responding during a fence, which may have switched semi-sync off"
 
     possible, read = _acknowledgers(situation, holdings)
-    needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, len(possible)) - len(read)
+    known_count = len(possible) + outside_acknowledger_count(primary, situation.servers)
+    needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, known_count) - len(read)
     if absent >= needed:
         replicas = "a replica" if absent == 1 else f"{absent} replicas"
         verb = "is" if absent == 1 else "are"
