@@ -124,7 +124,8 @@ class _Reader:
             dialect, seen, unnamed_replicas=False, heartbeats_read="heartbeats" in asked, status_read="status" in asked
         )
         if further:
-            seen = observe(last, release.flavor, rows.probe_rows(server, [*asked, *further]), now, contacts)
+            results = rows.probe_rows(server, [*asked, *further])
+            seen = observe(last, release.flavor, results, now, contacts)
         if is_fresh:
             self._writes = ReadOnlyWrites()
             seen = self._with_state_at_start(server, seen) if has_restarted(last, seen) else seen
@@ -135,7 +136,7 @@ class _Reader:
         events = rows.log_events(server, last.binlog_position) if has_advanced and last.binlog_position else ()
         seen = self._writes.observe(seen, events, now)
         cause = rows.wait_cause(server) if self._commits.stands_still else None
-        self._last = self._commits.observe(last, seen, cause, rows.disk_activity(server), now)
+        self._last = self._commits.observe(last, seen, cause, rows.disk_activity(server), results.status or (), now)
         return self._last
 
     def _with_state_at_start(self, server: Server, restarted: Instance) -> Instance:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.discovery.core.observe import by_name
 from services.discovery.core.replica_reports import Rows
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import CommitWait, WaitCause
@@ -27,20 +28,24 @@ class CommitProgress:
     def __init__(self) -> None:
         self.stands_still = False
         self._written: tuple[object, datetime] | None = None
+        self._acknowledged_count: str | None = None
 
     def observe(
-        self, before: Instance, instance: Instance, cause: WaitCause | None, activity: Rows, now: datetime
+        self, before: Instance, instance: Instance, cause: WaitCause | None, activity: Rows, status: Rows, now: datetime
     ) -> Instance:
         """Return a new reading with its `commit_wait`.
 
         Args:
             cause: See `wait_cause`.
             activity: The row of `select_disk_activity`; empty = not read.
+            status: The rows of `SELECT_STATUS`; empty = not read.
         """
         # Commits are acknowledged in order. While one waits, clients that try again only make the binary log grow.
+        count = by_name(status).get("source_yes_tx") if instance.semi_sync.source_status else None
+        may_wait, self._acknowledged_count = count is not None and count == self._acknowledged_count, count
         is_blocked = cause is WaitCause.SEMI_SYNC or _position(before) == _position(instance)
-        self.stands_still = instance.read_only is False and is_blocked
-        if cause is None or not self.stands_still:
+        self.stands_still = instance.read_only is False and (is_blocked or may_wait)
+        if cause is None or not (self.stands_still and is_blocked):
             cause = self._written = None
         elif cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             cause = self._by_disk_activity(cause, activity, now)

@@ -287,7 +287,8 @@ class Session:
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
         seen = with_state_before_writes(self._last, seen, first_events)
-        seen = self._commits.observe(self._last, self._writes.observe(seen, events, now), cause, activity, now)
+        seen = self._writes.observe(seen, events, now)
+        seen = self._commits.observe(self._last, seen, cause, activity, rows.get("status", ()), now)
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         size = sum([len(result.raw) for result in rows.values()])
         if size > _MAX_BYTES // 4 and size - _size_of_sets(seen) > _MAX_BYTES // 4:

@@ -150,6 +150,7 @@ class Server:
     origin: Origin = Origin.START
     has_written: bool = False
     semi_sync_on: bool = False
+    acknowledged_count: int = 0
     unacknowledged_count: int = 0
     commit_count: int = 0
     blocker_count: int = 0
@@ -194,7 +195,7 @@ class Server:
         self.variables.super_read_only &= self.release.binds_administrators
         self.running, self.process_id, self.start_s = True, self.process_id + 1, self.world.now_s
         self.origin, self.has_written, self.semi_sync_on = Origin.START, False, self.variables.source_enabled
-        self.commit_count = self.blocker_count = self.unacknowledged_count = 0
+        self.commit_count = self.blocker_count = self.acknowledged_count = self.unacknowledged_count = 0
         self.acknowledged, self.channel = {}, Channel(self)
         self.check_replica_count()
         self.data.recover()
@@ -432,6 +433,7 @@ class Server:
                     await asyncio.sleep(self.wake_up_s)
         finally:
             self.waiting_commits.discard(count)
+        self.acknowledged_count += self._is_acknowledged(count)
         self.unacknowledged_count += not self._is_acknowledged(count)
         await world.until(lambda: self.runs)
 

@@ -97,6 +97,7 @@ NOT_PROVEN = [
     pytest.param({"source_status": None}, {}, id="status not read"),
     pytest.param({"wait_for_replica_count": 0}, {}, id="waits for nobody"),
     pytest.param({"timeout": timedelta(milliseconds=900)}, {}, id="may have fallen back since"),
+    pytest.param({"timeout": timedelta(seconds=3)}, {}, id="a wait that no probe has seen may have timed out"),
     pytest.param({"timeout": None}, {}, id="timeout not read"),
     pytest.param({"waits_without_replicas": False}, {}, id="gives up as soon as too few replicas are connected"),
     pytest.param({"clients": None}, {}, id="clients not read"),

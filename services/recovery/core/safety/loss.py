@@ -52,8 +52,9 @@ from services.shared.topology.server import Flavor, WaitCause
 
 _LONGEST: Final = timedelta(days=365)
 """Some servers accept timeouts beyond any calendar."""
-_UNSEEN_WAIT: Final = timedelta(seconds=2)
-"""A probe sees a waiting commit once it is a second old, and a primary is probed once a second."""
+_PROBE_INTERVAL: Final = timedelta(seconds=1)
+_UNSEEN_WAIT: Final = 3 * _PROBE_INTERVAL
+"""The first probe of a wait may still show earlier commits. The second shows none, so the third reads the sessions."""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
 """MariaDB can persist neither `read_only` nor semi-sync."""
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
@@ -119,7 +120,7 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
     if count is None or count != previous.semi_sync.unacknowledged_count:
         return None
     seen_time, earlier_time = last.reading.last_seen_time, previous.reading.last_seen_time
-    if seen_time is None or earlier_time is None or _timeout_start(last, seen_time) - earlier_time > 2 * _UNSEEN_WAIT:
+    if seen_time is None or earlier_time is None or _timeout_start(last, seen_time) - earlier_time > _PROBE_INTERVAL:
         return None  # A probe would have seen those commits wait, so they have completed.
     reading = replace(last.reading, last_seen_time=earlier_time)
     earlier = replace(last, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading)
@@ -355,9 +356,9 @@ def _wait_count(failed: Instance) -> int:
 
 
 def _timeout_start(failed: Instance, seen_time: datetime) -> datetime:
-    """Return from when the timeout of semi-sync counts: the last probe, unless commits were already waiting then."""
+    """Return from when the timeout of semi-sync counts: a wait may have begun before any probe could see it."""
     wait = failed.commit_wait
-    return wait.begin_time - _UNSEEN_WAIT if wait and wait.cause is WaitCause.SEMI_SYNC else seen_time
+    return (wait.begin_time if wait and wait.cause is WaitCause.SEMI_SYNC else seen_time) - _UNSEEN_WAIT
 
 
 def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
