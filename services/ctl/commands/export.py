@@ -22,7 +22,10 @@ from services.shared.runtime.private_files import complete_directory, create_pri
 
 
 class Export(TypedDict, total=False):
-    """The file `summary.json` of the export, and its directory. Without errant transactions, only their number."""
+    """The file `summary.json` of the export, and its directory. Without errant transactions, only their number.
+
+    If a rewind has cut transactions from the log of the server, `rewound` is their name for `--saved`.
+    """
 
     transactions: Required[int]
     server: str
@@ -33,6 +36,7 @@ class Export(TypedDict, total=False):
     conflicts: int
     withheld: int
     directory: str
+    rewound: str
 
 
 async def export(
@@ -48,19 +52,20 @@ async def export(
     """
     request = pb.ExportErrantRequest(instance=parse_endpoint(instance), saved=saved)
     try:
-        path = await _download(session.suite, request, directory)
+        path, rewound = await _download(session.suite, request, directory)
     except OSError as error:
         problem = f"cannot write {error.filename2 or directory}: {error.strerror}; choose another --directory"
         raise CtlError(problem, Exit.REFUSED) from None
-    if path is None:
-        session.show(lambda: [line(f"{instance} has no errant transactions")], {"transactions": 0})
-    else:
-        summary: Export = json.loads((path / "summary.json").read_bytes())
+    summary: Export = {"transactions": 0}
+    if path is not None:
+        summary = json.loads((path / "summary.json").read_bytes())
         summary["directory"] = str(path)
-        session.show(lambda: _lines(summary), summary)
+    if rewound:
+        summary["rewound"] = rewound
+    session.show(lambda: wrapped([*_lines(instance, summary), *_rewind_lines(instance, rewound)]), summary)
 
 
-async def _download(suite: Suite, request: pb.ExportErrantRequest, directory: Path) -> Path | None:
+async def _download(suite: Suite, request: pb.ExportErrantRequest, directory: Path) -> tuple[Path | None, str]:
     stream, failures = EXPORTS.stream(lambda stub: stub.ExportErrant, request), []
     nodes = await known_nodes(suite) if request.saved else await suite.current()
     if not nodes:
@@ -79,11 +84,15 @@ async def _download(suite: Suite, request: pb.ExportErrantRequest, directory: Pa
     raise NoNodeResponds(tuple(silent or failures)).described()
 
 
-async def _save(messages: AsyncIterator[pb.ExportErrantResponse], directory: Path) -> Path | None:
-    path = None
+async def _save(messages: AsyncIterator[pb.ExportErrantResponse], directory: Path) -> tuple[Path | None, str]:
+    """Return the directory of the export, or None if it is empty; and the name of what a rewind has cut, if any."""
+    path, rewound = None, ""
     files: dict[str, IO[bytes]] = {}
     with ExitStack() as stack:
         async for message in messages:
+            if message.rewound:
+                rewound = _plain(message.rewound)
+                continue
             if message.progress:
                 if sys.stderr.isatty():
                     print(message.progress, file=sys.stderr)
@@ -94,7 +103,7 @@ async def _save(messages: AsyncIterator[pb.ExportErrantResponse], directory: Pat
             if message.file not in files:
                 files[message.file] = stack.enter_context(create_private(partial / _plain(message.file)))
             files[message.file].write(message.data)
-    return path
+    return path, rewound
 
 
 def _plain(name: str) -> str:
@@ -103,14 +112,20 @@ def _plain(name: str) -> str:
     return name
 
 
-def _lines(summary: Export) -> list[Line]:
+def _rewind_lines(instance: str, rewound: str) -> list[Line]:
+    command = f"`primacy server errant export {instance} --saved {rewound}`"
+    return [line(warn("A rewind has cut transactions from its log."), f" {command} exports them")] if rewound else []
+
+
+def _lines(instance: str, summary: Export) -> list[Line]:
+    if "directory" not in summary:
+        return [line(f"{instance} has no errant transactions")]
     total, withheld = summary["transactions"], summary["withheld"]
     review = f"{withheld} transaction(s) with a conflict, or that could not be checked"
-    lines = [
+    return [
         line(good("exported"), f" {total} transaction(s) of {summary['server']} to {summary['directory']}"),
         line(f"  replay.sql     {total - withheld} transaction(s) without a known conflict on {summary['primary']}"),
         line("  review.sql     ", warn(review) if withheld else review),
         line(f"  changes.jsonl  {summary['rows']} row(s) and {summary['statements']} statement(s)"),
         line("Read replay.sql, then run it once on the primary: `mysql --binary-mode < replay.sql`"),
     ]
-    return wrapped(lines)

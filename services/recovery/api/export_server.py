@@ -48,6 +48,8 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
             raise ExportFailed(
                 str(server), "it is the primary; `primacy server errant list` lists the servers to export"
             )
+        if rewind_id := "" if request.saved else self._rewind_id(server):
+            yield pb.ExportErrantResponse(rewound=f"{SAVED_TAIL}{rewind_id}")
         progress, ended, files = "waiting for the servers, or for another export", threading.Event(), ExitStack()
 
         def report(sentence: str) -> None:
@@ -82,8 +84,9 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         try:
             opened = result.result()
         except ExportFailed as failure:
-            if request.saved or not (command := self._tail_command(server)):
+            if not rewind_id:
                 raise
+            command = tail_export_command(server, rewind_id)
             problem = f"{failure.problem}; what its rewind has cut is exported by {command}"
             raise ExportFailed(failure.instance, problem) from failure
         for path, file in opened.items():
@@ -98,13 +101,13 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         except AgentFailed as failure:
             raise ExportFailed(str(server), f"its agent: {failure}") from None
 
-    def _tail_command(self, server: InstanceKey) -> str:
-        """Return the command that exports what a rewind has cut from the log of a server; empty = nothing."""
+    def _rewind_id(self, server: InstanceKey) -> str:
+        """Return the recovery that has cut transactions from the log of a server; empty = none."""
         snapshot = self._node_state.snapshot
         instance = snapshot.instances.get(server)
         record = None if instance is None else self._node_state.primaries.get(instance.cluster_id)
         member = None if record is None else record.member_at(snapshot, server)
-        return tail_export_command(server, member.rewind_id) if member is not None and member.rewound else ""
+        return member.rewind_id if member is not None and member.rewound else ""
 
     def _primary_for(self, server: InstanceKey) -> InstanceKey:
         snapshot = self._node_state.snapshot

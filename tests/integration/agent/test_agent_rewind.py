@@ -252,7 +252,7 @@ async def test_a_commit_that_a_kill_has_completed_keeps_mariadb_out(lab: Lab, tm
             await eventually(lambda: old.query("SELECT 1 FROM app.t WHERE id = 3"), within=30)
             await old.execute("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")
             await world.crash(old)
-        await world.rewind(old)
+        rewind = await world.rewind(old)
         await old.start()
 
         rejoin = await world.ended(pb.RECOVERY_KIND_REJOIN, old)
@@ -264,6 +264,8 @@ async def test_a_commit_that_a_kill_has_completed_keeps_mariadb_out(lab: Lab, tm
         )
         assert "may have the rows" in " ".join((refusal.out + refusal.err).split()), refusal
         assert not await source_of(old)
+        exported = await world.command("server", "errant", "export", old.endpoint, "--directory", str(tmp_path))
+        assert f"--saved rewound-{rewind.recovery_id}" in " ".join(exported.split())
 
         await _check_with_a_cascade(await world.successor())
 
