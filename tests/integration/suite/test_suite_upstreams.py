@@ -80,11 +80,15 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
         operator, node = Operator(suite, fleet), suite.node(1)
         await _import_into_shop(suite, fleet)
 
+        async def is_idle() -> bool:
+            return all(recovery.HasField("end_time") for recovery in await node.recoveries())
+
         with Writer([source], first_id=_IMPORTED, pause_s=0.02), Writer([fleet["p"], fleet["a"]], pause_s=0.02):
             assert "not accepted as an upstream" in await operator.run("switchover shop --to {a}", code=1)
             await _await_acknowledgers(source, 1)
             await operator.run("cluster upstream accept shop")
             await _await_acknowledgers(source, 0)
+            await eventually(is_idle, within=30, message=suite.logs)
             assert f"upstream-{account.user}" in await operator.run("switchover shop --to {a}", code=1)
             assert await is_replicating(fleet["p"])
 
