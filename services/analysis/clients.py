@@ -145,16 +145,13 @@ def _consequences(recovery: recovery_pb2.Recovery) -> Consequences:
 
 
 def _lost_gtids(recovery: recovery_pb2.Recovery) -> tuple[str, str]:
-    """Return the failed server's lost transactions that clients may rely on, and those never confirmed to a client.
-
-    The transactions of a rival are in the record of its own fence, which follows the failover.
-    """
-    extra, loss = recovery.extra, recovery.loss
+    """Return the lost transactions that clients may rely on, and those that were never confirmed to a client."""
+    extra = recovery.extra
     acknowledged = ",".join(filter(None, (extra.possibly_acknowledged, extra.unknown)))
     if acknowledged or extra.never_acknowledged:
         return acknowledged, extra.never_acknowledged
-    lost = loss.primary_gtid_set if loss.HasField("primary_gtid_set") else loss.gtid_set
-    return lost if loss.state != recovery_pb2.Loss.STATE_PROVEN_NONE else "", ""
+    lost = recovery.loss.gtid_set if recovery.loss.state != recovery_pb2.Loss.STATE_PROVEN_NONE else ""
+    return lost, ""
 
 
 class PeerClients:

@@ -14,7 +14,6 @@ from typing import Any, Final
 from services.discovery.core.membership import mariadb_server_uuid
 from services.discovery.core.replica_reports import Row, Rows, reported_replicas
 from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
-from services.shared.mysql.extra_transactions import passed_writes
 from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
@@ -326,7 +325,6 @@ def observe(
     if flavor is Flavor.MARIADB:
         replica, state = _gtids(rows.dynamic.get("replica_pos")), _gtids(rows.dynamic.get("binlog_state"))
         facts["mariadb_gtid_state"] = MariadbGtidState(replica, state)
-        facts["passed_writes"] = passed_writes(previous, facts["mariadb_gtid_state"])
     if rows.static is not None:
         facts |= _static(previous.key, rows.static)
     if rows.oldest_events is not None and facts.get("log_replica_updates"):

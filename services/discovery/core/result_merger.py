@@ -44,7 +44,7 @@ class ResultMerger:
         home = self._endpoints.server_at(outcome)
         if home is None:
             return self._take_own(result, outcome)
-        readers, recorded = self._topology.replicas(home), self._topology.recorded_endpoint(home)
+        readers, recorded = self._topology.replicas(home), self._topology.recorded_endpoint(home, outcome)
         left = self._endpoints.has_left(home, result.finish_time)
         if left or self._endpoints.prefers(key, home, readers, recorded, self._seeds):
             return self._move(home, result, outcome)

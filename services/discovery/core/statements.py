@@ -107,6 +107,7 @@ _MARIADB_GRANTS: Final = {
     "binary_log": "BINLOG MONITOR",
     "binlog_events": "BINLOG MONITOR",
     "binlog_head": "BINLOG MONITOR",
+    "first_events": "BINLOG MONITOR",
     "oldest_events": "BINLOG MONITOR",
     "dump_threads": "PROCESS",
 }

@@ -43,6 +43,7 @@ from services.discovery.core.observe import with_membership
 from services.discovery.core.replication_graph import Graph, LeftOverChannels, edges
 from services.discovery.core.setbacks import may_be_set_back, setback_of
 from services.discovery.core.suspicion import is_over
+from services.shared.mysql.extra_transactions import passed_writes
 from services.shared.registry.items import FLEET, Registry, scopes_of
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
@@ -126,8 +127,8 @@ class Topology:
         if isinstance(result.outcome, ProbeFailure):
             reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
-        if (member := with_membership(old, result.outcome)) is not result.outcome:  # A new prober knows no past.
-            return self.apply(replace(result, outcome=member))
+        if (continued := _with_past(old, result.outcome)) is not result.outcome:
+            return self.apply(replace(result, outcome=continued))
         self._comparison.note_read(key, result.started_ns, result.finished_ns)
         self._read.pop(key, None)
         self._read[key] = None
@@ -347,9 +348,14 @@ class Topology:
         """The endpoints of the published primaries."""
         return self._membership.published_endpoints
 
-    def recorded_endpoint(self, key: InstanceKey) -> InstanceKey | None:
-        """Return the endpoint that the record of its cluster has for a known instance; None = it is in no record."""
-        return self._membership.recorded_endpoint(self.instances[key].server_uuid)
+    def recorded_endpoint(self, key: InstanceKey, elsewhere: Instance) -> InstanceKey | None:
+        """Return the endpoint that the record of its cluster has for a known instance; None = it is in no record.
+
+        Args:
+            elsewhere: Its reading at another endpoint. A MariaDB server has another UUID there, which may be recorded.
+        """
+        recorded = self._membership.recorded_endpoint
+        return recorded(self.instances[key].server_uuid) or recorded(elsewhere.server_uuid)
 
     def renew(self, key: InstanceKey, now: datetime) -> Delta:
         """Derive an instance again after a change that no server reports."""
@@ -565,3 +571,10 @@ class Topology:
         published = self.instances.get(instance.key)
         known = published.first_seen_time if published is not None else None
         return known or (now if instance.server_uuid else None)
+
+
+def _with_past(old: Instance, probed: Instance) -> Instance:
+    """Return a reading with what only earlier ones show, or the same object: a new prober knows no past."""
+    probed = with_membership(old, probed)
+    passed = passed_writes(old, probed.mariadb_gtid_state) if old.server_uuid == probed.server_uuid else ""
+    return probed if passed == probed.passed_writes else altered(probed, passed_writes=passed)

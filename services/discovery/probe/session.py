@@ -272,14 +272,14 @@ class Session:
         )
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
-        if not self._hanging and (select_head := select_first_events(self._last, seen)):
-            asked["binlog_head"] = select_head
+        if not self._hanging and (select_first := select_first_events(self._last, seen)):
+            asked["first_events"] = select_first
         cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
         further, now = (self._run(connection, asked), self._clock.utc_now()) if asked else ({}, now)
         events = further.pop("binlog_events", ())
-        first_events = further.pop("binlog_head", ()) if "binlog_head" in asked else None
+        first_events = further.pop("first_events", ()) if "first_events" in asked else None
         activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
         if further:
             rows |= further

@@ -110,7 +110,7 @@ _OPERATIONS: Final = msgspec.msgpack.Decoder(tuple[Dialect, _Stored, _Stored])
 
 
 def _shortened(value: Any, longest: int, *names: str) -> Any:
-    return replace(value, **{name: abbreviated(text, longest) for name in names if (text := getattr(value, name))})
+    return replace(value, **{name: abbreviated(getattr(value, name), longest) for name in names})
 
 
 def step_to_proto(step: Step, *, journal: bool = False) -> pb.Step:
@@ -168,7 +168,7 @@ def _map_with_sets(
 
 
 _acknowledged_to_proto, _acknowledged_from_proto = _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
-_map_with_sets(Loss, pb.Loss, "gtid_set", "primary_gtid_set", names={"transaction_count": ""})
+_map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
 _errant_to_proto, _errant_from_proto = _map_with_sets(
     ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown"
 )

@@ -176,7 +176,9 @@ def passed_writes(before: Instance, state: MariadbGtidState | None) -> str:
     if not before.channels or state == earlier:
         return before.passed_writes
     logged = newest_by_server(state.binlog_state)
-    reached = {domain: last for (domain, _), last in newest_by_server(state.replica_position).items()}
+    replicated = newest_by_server(state.replica_position).items()
+    # A co-primary gets its own writes back, which passes none.
+    reached = {domain: last for (domain, writer), last in replicated if writer != before.server_id}
     seen = (*newest_by_server(before.passed_writes).items(), *newest_by_server(earlier.binlog_state).items())
     passed = {
         domain: f"{domain}-{writer}-{number}"

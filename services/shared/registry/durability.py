@@ -8,7 +8,6 @@ from typing import Final
 
 from services.shared.registry.policy import Durability, value_text
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import SemiSync
 
 NO_FALLBACK: Final = timedelta(hours=1)
@@ -33,17 +32,20 @@ def never_falls_back(state: SemiSync) -> bool:
     return bool(waits) and (state.timeout or timedelta()) >= NO_FALLBACK
 
 
-def outside_replicas(primary: Instance, members: Collection[Instance]) -> list[InstanceKey]:
-    """Return the servers and programs that read the binary log of a primary, and are not members of its cluster."""
-    known_ids = {member.server_id for member in members}
-    return [report.key for report in primary.replica_reports if not report.idle and report.server_id not in known_ids]
+def outside_replica_ids(primary: Instance, members: Collection[Instance]) -> list[int]:
+    """Return the server IDs of the replicas of a primary that are not members of its cluster, in ascending order.
+
+    Their endpoints would mislead: one without `report_host` is reported at the host of every replica.
+    """
+    connected_ids = {report.server_id for report in primary.replica_reports if not report.idle}
+    return sorted(connected_ids - {member.server_id for member in members})
 
 
 def outside_acknowledger_count(primary: Instance, members: Collection[Instance]) -> int:
-    """Return how many of the `outside_replicas` acknowledge. A source reports only the number of all that do."""
+    """Return how many replicas outside the cluster acknowledge. A source reports only the number of all that do."""
     connected_ids = {report.server_id for report in primary.replica_reports if not report.idle}
     own_count = sum(may_acknowledge(member) for member in members if member.server_id in connected_ids)
-    return max(0, min((primary.semi_sync.clients or 0) - own_count, len(outside_replicas(primary, members))))
+    return max(0, min((primary.semi_sync.clients or 0) - own_count, len(outside_replica_ids(primary, members))))
 
 
 def commits_without_members(primary: Instance, members: Collection[Instance]) -> bool:

@@ -129,7 +129,7 @@ async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp
         await insert(p, 2)
         node.start()
 
-        await remedy(suite, f"`primacy adopt {a.endpoint} --accept-loss` keeps it")
+        await remedy(suite, f"`primacy adopt {a.endpoint} --accept-loss` makes it the primary")
         await eventually(partial(is_read_only, p), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
         await operator.run("adopt {a} --accept-loss")
         await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})

@@ -55,12 +55,5 @@ def test_what_no_client_was_told_of_is_not_lost() -> None:
     assert [(each.lost, each.harmless) for each in ended_in(told)] == [("a:1-9", ""), ("", ""), ("a:7,a:8", "a:9")]
 
 
-def test_the_transactions_of_a_rival_are_not_those_of_the_failed_primary() -> None:
-    for own in ("", "a:9"):
-        loss = recovery_pb2.Loss(state=recovery_pb2.Loss.STATE_UNKNOWN, gtid_set=f"b:1-5,{own}", primary_gtid_set=own)
-        (failover,) = ended_in([record(recovery_pb2.RECOVERY_KIND_FORCED_FAILOVER, 5, 6, loss=loss)])
-        assert failover.lost == own
-
-
 def test_a_record_that_cannot_be_read_is_passed_over() -> None:
     assert not list(ended_in([journal_pb2.RecoveryRecord(data=b"\xff")]))

@@ -581,7 +581,7 @@ def test_strict_primary_that_a_server_outside_acknowledges_is_not_durable() -> N
     assert A.DURABILITY_REDUCED not in found(strict, R1, context=context)
     (notice,) = (notice for notice in notices(acknowledged, R1, context=context) if notice.kind is A.DURABILITY_REDUCED)
     assert "outside the cluster" in notice.seen
-    assert str(NOWHERE) in str(notice.advice)
+    assert "server ID 7 " in str(notice.advice)
 
 
 def test_a_fenced_former_primary_can_rejoin() -> None:

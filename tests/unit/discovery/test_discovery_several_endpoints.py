@@ -156,6 +156,16 @@ def test_mariadb_servers_are_told_apart_by_their_processes() -> None:
     assert sorted(each.host for each in topology.instances) == ["p", "q"], "no proof that p has moved"
 
 
+def test_mariadb_primary_that_was_first_read_at_another_endpoint_gets_its_published_one() -> None:
+    def mariadb(name: str) -> Instance:
+        return altered(read(name, of="p", flavor=Flavor.MARIADB), server_uuid=uuid(name))
+
+    topology, merging = taken(mariadb("a-vip"))
+    topology.set_directory([DirectoryEntry("c", "shop", uuid("p"), 1, endpoint=key("p"))], at(4))
+    take(merging, [mariadb("p")], at_s=5)
+    assert topology.instances.keys() == {key("p")}
+
+
 def test_server_that_moved_is_known_under_its_new_endpoint_after_a_while() -> None:
     topology, merging = taken(read("p"), read("r", "p"))
     cluster_id = topology.instances[key("p")].cluster_id

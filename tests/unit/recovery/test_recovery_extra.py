@@ -174,3 +174,8 @@ def test_last_write_of_a_replica_hides_no_skipped_one(states: list[tuple[str, st
     other = replace(mariadb("0-1-9", MariadbGtidState("0-1-9", "0-2-1,0-1-9")), server_id=3)
 
     assert skipped_writes(other, successor, former) == skipped
+
+
+def test_co_primary_passes_none_of_the_writes_that_come_back_to_it() -> None:
+    before = replace(mariadb("", MariadbGtidState("0-2-6", "0-2-6")), server_id=2, channels=replica("a").channels)
+    assert not passed_writes(before, MariadbGtidState("0-2-7", "0-2-7"))

@@ -221,7 +221,6 @@ def test_requested_failover_counts_the_writes_of_a_rival(rival: Instance, expect
     cluster = cluster_of(failed, successor, rival, record=record_of(failed, successor, rival=rival))
     plan = plan_failover(Situation(cluster, P, NOW, RecoveryKind.FORCED_FAILOVER))
     assert (plan.successor, (plan.loss.state, plan.loss.gtid_set)) == (successor.key, expected)
-    assert plan.loss.primary_gtid_set == ("" if plan.loss.gtid_set else None)
 
 
 def test_nobody_to_promote_is_not_called_no_loss() -> None:

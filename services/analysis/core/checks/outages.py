@@ -28,7 +28,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
-from services.shared.registry.durability import commits_without_members, outside_replicas, why_not_in_force
+from services.shared.registry.durability import commits_without_members, outside_replica_ids, why_not_in_force
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -304,8 +304,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             if cause := why_not_in_force(durability, primary, members := view.instances.values()):
                 advice = ACKNOWLEDGING_REPLICA if state.lacks_replicas else NO_ADVICE
                 if durability.is_strict and commits_without_members(primary, members):
-                    names = names_of(outside_replicas(primary, members))
-                    advice = by_hand(f"switch the replica side of semi-sync off on {names}, and restart the IO thread")
+                    ids = " or ".join(map(str, outside_replica_ids(primary, members)))
+                    advice = by_hand(f"disable semi-sync on the replica with server ID {ids} and restart its IO thread")
                 yield Seen(primary.key, f"durability is {value_text(durability)}, but {cause}", advice)
             continue
         required = max(

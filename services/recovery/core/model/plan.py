@@ -106,7 +106,6 @@ class Loss:
         transaction_count: Maximum number of lost transactions; None = not known. Derived, so not compared.
         acknowledged: The commits that the failed primary can have acknowledged; all others that it has when it comes
             back were never acknowledged.
-        primary_gtid_set: The part of `gtid_set` that the failed primary had, without that of rivals; None = all of it.
     """
 
     state: LossState
@@ -114,7 +113,6 @@ class Loss:
     proof: str = ""
     transaction_count: int | None = field(default=None, compare=False)
     acknowledged: AcknowledgedTransactions = AcknowledgedTransactions()
-    primary_gtid_set: str | None = None
 
 
 NO_PROMOTION: Final = Loss(LossState.PROVEN_NONE, "", "no server is promoted")

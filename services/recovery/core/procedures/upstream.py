@@ -15,7 +15,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.fence import require
-from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.durability import imports_asynchronously
 from services.recovery.core.servers.positions import applied_all
 from services.recovery.core.steps.operations import (
@@ -50,7 +50,12 @@ def reconcile_upstreams(run: Run) -> Procedure[None]:
     run.update(loss=NO_PROMOTION)
     situation = run.situation(target=run.recovery.successor)
     for step in run.accept(plan_upstreams(situation)).steps:
-        yield from require(step)
+        try:
+            yield from require(step)
+        except Abort:
+            for restart in _restart_steps(situation.primary, [step]):
+                yield from execute(restart)
+            raise
     run.end(RecoveryState.SUCCEEDED)
 
 
@@ -59,14 +64,18 @@ def plan_upstreams(situation: Situation) -> Plan:
     primary = situation.target or situation.failed
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
     steps = upstream_steps(situation.primary, situation.cluster, is_primary=is_primary, starts=is_resumed)
-    starts = (start for step in situation.steps for start in step.operations_of(StartReplica))
-    if restarts := dict.fromkeys(start for start in starts if start.threads is Threads.IO):
-        # A former leader may have stopped an import that was only found, which no other step starts.
-        steps.append(step_on(situation.primary, StepKind.UPSTREAM, list(restarts), purpose="imports again"))
+    steps += _restart_steps(situation.primary, situation.steps)
     if not is_primary and situation.primary.read_only and situation.primary.semi_sync.source_enabled:
         # The applier of a former primary cannot stop while it waits for a replica.
         steps = [replace(step, operations=(SetSemiSync(source=False), *step.operations)) for step in steps]
     return situation.plan(primary, steps, NO_PROMOTION)
+
+
+def _restart_steps(server: Instance, interrupted: Sequence[Step]) -> list[Step]:
+    """Return the step that starts the IO threads which a failed step, or one of a former leader, may have stopped."""
+    starts = (start for step in interrupted for start in step.operations_of(StartReplica))
+    restarts = list(dict.fromkeys(start for start in starts if start.threads is Threads.IO))
+    return [step_on(server, StepKind.UPSTREAM, restarts, purpose="imports again")] if restarts else []
 
 
 def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, starts: bool = False) -> list[Step]:
@@ -80,7 +89,7 @@ def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, star
         for upstream in cluster.upstreams
         for operation in _operations(server, upstream, is_primary=is_primary, starts=starts)
     ]
-    if is_primary and imports_asynchronously(cluster):
+    if is_primary and imports_asynchronously(cluster) and not server.co_primary:
         operations[:0] = _stop_acknowledging(server, operations)
     purpose = "has the upstreams of the cluster" if is_primary else "no longer imports"
     return [step_on(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
@@ -90,10 +99,11 @@ def _stop_acknowledging(primary: Instance, changes: Sequence[Operation]) -> Oper
     """Return what precedes changes of the upstreams of a primary, so that none of them acknowledges afterwards.
 
     An IO thread adopts the setting when it starts. The threads share one status, so all stop before the first starts.
-    The setting itself is not compared, because not every probe reads it.
+    One that is connecting is left until it has connected, because its stop can take a minute. The setting itself is not
+    compared, because not every probe reads it.
     """
     channels = primary.upstreams if primary.semi_sync.replica_status else ()
-    names = [channel.name for channel in channels if channel.io_state is not ThreadState.OFF]
+    names = [channel.name for channel in channels if channel.io_state is ThreadState.ON]
     will_import = any(isinstance(change, ConnectUpstream | StartReplica) for change in changes)
     if primary.semi_sync.replica_enabled is None or not (names or will_import):
         return ()

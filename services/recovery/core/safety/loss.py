@@ -129,7 +129,7 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
 
 def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
     """Return a loss with what clients may have written on other members that were promoted. No proof covers those."""
-    caught_up, of_primary = replace(successor, executed_gtid_set=str(has)), loss.gtid_set
+    caught_up = replace(successor, executed_gtid_set=str(has))
     for key in situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         contender = instance_of(situation.snapshot, key)
         if key == successor.key or situation.steps_on(contender, StepKind.PROMOTE):  # See `maybe_promoted`.
@@ -138,12 +138,10 @@ def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has:
             case Has(own):
                 lost = union(_parse_like(own, loss.gtid_set) or own, own)
                 proof = f"{key} may have been promoted, and has {own}, which the new primary lacks"
-                loss = Loss(
-                    LossState.UNKNOWN, str(lost), proof, acknowledged=loss.acknowledged, primary_gtid_set=of_primary
-                )
+                loss = Loss(LossState.UNKNOWN, str(lost), proof, acknowledged=loss.acknowledged)
             case Unknown(why):
                 proof = f"{key} may have been promoted, and cannot be compared ({why})"
-                loss = replace(loss, state=LossState.UNKNOWN, proof=proof, transaction_count=None)
+                loss = Loss(LossState.UNKNOWN, loss.gtid_set, proof, acknowledged=loss.acknowledged)
     return loss
 
 
