@@ -74,6 +74,8 @@ LOCKED_OUT = {"fence": FenceResult(1, StepState.FAILED, locked_out=True)}
 REPLACED = recorded(deposed=replica("b"))
 STALLED = primary(reading=READ, commit_wait=CommitWait(NOW, WaitCause.STORAGE))
 STALLED_FORMER = replace(PROMOTED, commit_wait=STALLED.commit_wait, tx_read_only=True)
+REINSTALLED = replace(PROMOTED, server_uuid=uuid(77), executed_gtid_set=f"{uuid(77)}:1-5")
+WAS_REPLICA = recorded(replica=replica("b"))
 CO_PRIMARY = primary(channels=replica("p", source=B).channels)
 
 
@@ -121,6 +123,17 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
         {},
         Waiver.SILENT_REPLICA,
     ),
+    "reinstalled replica": (REINSTALLED, WAS_REPLICA, Waiver.UNRELATED_SERVER),
+    "reinstalled, and empty": (replace(REINSTALLED, executed_gtid_set=""), WAS_REPLICA, Waiver.UNRELATED_SERVER),
+    "restored from a backup": (replace(REINSTALLED, executed_gtid_set=gtids(50)), WAS_REPLICA, FORBIDS),
+    "reinstalled without GTIDs": (replace(REINSTALLED, gtid_mode="OFF"), WAS_REPLICA, FORBIDS),
+    "reinstalled, GTIDs not understood": (replace(REINSTALLED, executed_gtid_set="?"), WAS_REPLICA, FORBIDS),
+    "reinstalled, with a channel": (replace(REINSTALLED, channels=WRITABLE.channels), WAS_REPLICA, FORBIDS),
+    "reinstalled before a failover": (REINSTALLED, recorded(left=replica("b")), Waiver.UNRELATED_SERVER),
+    "at the address of the primary": (REINSTALLED, {"record": record_of(replica("b"))}, FORBIDS),
+    "reinstalled former primary": (REINSTALLED, REPLACED, FORBIDS),
+    "at the address of no member": (REINSTALLED, {}, FORBIDS),
+    "replica with a reset log": (replace(PROMOTED, executed_gtid_set=""), WAS_REPLICA, FORBIDS),
     "promoted by hand": (PROMOTED, {}, FORBIDS),
     "promoted by hand, forced": (PROMOTED, FORCED, FORBIDS),
     "promoted by hand under `observe`": (PROMOTED, HANDS_OFF, FORBIDS),
@@ -161,6 +174,16 @@ def test_single_writer(server: Instance, facts: dict[str, Any], expected: object
     )
     assert ("make that server read-only" in why_second_writer(writers)) == (expected is FORBIDS)
     assert "make that server" not in why_second_writer(writers, automatic=True)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [replica("c", source=B), primary(executed_gtid_set=""), mariadb_primary()],
+    ids=["it has a replica", "the primary has no GTIDs", "the primary runs MariaDB"],
+)
+def test_reinstalled_replica_is_not_known_to_be_unrelated(other: Instance) -> None:
+    writers = possible_writers(situation(REINSTALLED, other, **WAS_REPLICA), A)
+    assert [writer.waiver for writer in writers if writer.instance == B] == [FORBIDS]
 
 
 @pytest.mark.parametrize(

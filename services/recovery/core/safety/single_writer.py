@@ -9,8 +9,11 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.servers.positions import executed
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -26,6 +29,7 @@ class Waiver(enum.Enum):
     ENDED_CANDIDATE = "its process has ended, and policy puts availability first"
     SILENT_REPLICA = "it was never seen writing"
     BUSY_REPLICA = "it is a replica that merely lacks read_only, and setting it has failed"
+    UNRELATED_SERVER = "it only has the address of a replica, and none of the cluster's transactions"
     CO_PRIMARY = "it is one of an intended pair of co-primaries"
     GROUP_MEMBER = "its Galera cluster or replication group decides where writes are accepted"
     OVERRIDE = "an operator has allowed this"
@@ -124,6 +128,8 @@ def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) 
             return Waiver.CO_PRIMARY  # The failover of a pair keeps this one as its primary.
         case _, _Contact.RESPONDS if _is_busy_replica(server, situation):
             return Waiver.BUSY_REPLICA
+        case Role.REPLICA, _Contact.RESPONDS if _is_unrelated(server, situation):
+            return Waiver.UNRELATED_SERVER
         case _, _Contact.RESPONDS if server.sources and server.key in situation.cluster.hands_off:
             return Waiver.OVERRIDE
         case Role.REPLICA | Role.DEPOSED | None, _Contact.SILENT if not _was_seen_as_primary(server, situation):
@@ -166,6 +172,22 @@ def _is_busy_replica(server: Instance, situation: Situation) -> bool:
     """Return whether `read_only` could not be set on a replica: it waits behind an applier with a long statement."""
     attempts = situation.steps_on(server, StepKind.MAKE_READ_ONLY)
     return any(step.state is StepState.FAILED for step in attempts) and not situation.acts_as_primary(server)
+
+
+def _is_unrelated(server: Instance, situation: Situation) -> bool:
+    """Return whether a server is a new installation at the address of a replica, and no part of the topology.
+
+    It cannot stand in for the primary, as a restored backup could. Only MySQL's GTIDs prove that.
+    """
+    member = situation.cluster.member_at(server.key)
+    if member is None or member.role not in (Role.REPLICA, Role.LEFT) or member.state is not State.OTHER_SERVER:
+        return False
+    if server.allows_anonymous or server.channels or situation.snapshot.direct_replicas(server.key):
+        return False
+    own, of_primary = executed(server), executed(situation.primary)
+    if not (isinstance(own, MysqlGtidSet) and isinstance(of_primary, MysqlGtidSet) and of_primary):
+        return False
+    return not own.intersect(of_primary)
 
 
 def _was_seen_as_primary(server: Instance, situation: Situation) -> bool:
