@@ -366,7 +366,7 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
     if seen is None:
         return failed.reading.error if is_absent(failed) else "the failed primary was never read"
     if not semi_sync.source_enabled:
-        return f"replication is asynchronous, so commits after {seen:%H:%M:%S.%f} UTC may be lost"
+        return f"replication is asynchronous, so commits after {seen:%H:%M:%S} UTC may be lost"
     if semi_sync.source_status is None:
         return "whether the primary waited for replicas is not known"
     if not semi_sync.source_status:
