@@ -12,11 +12,13 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab.sites import Layout, OptionFile, SemiSync
 from services.ctl.client import RECOVERY
+from services.shared.advice.convert import advice_from_proto
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import condition_of, health_of, is_promising, kill_as_announced
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
+from tests.support.advice import changes_of
 
 pytestmark = pytest.mark.quick
 
@@ -69,6 +71,16 @@ def test_commits_that_would_wait_after_a_failover_are_announced(topology: str) -
         assert (ready.reason, "a failover to r1.dc2:3306" in ready.evidence) == ("commits-would-wait", True)
 
     run(script, topology, STRICT, node_count=1)
+
+
+def test_indirect_replica_is_moved_if_it_could_acknowledge() -> None:
+    async def script(fleet: Fleet) -> None:
+        (move,) = changes_of(advice_from_proto(condition_of(fleet, Condition.TYPE_FAILOVER_READY).advice).options[0])
+        assert move.command == "server relocate r2.dc3:3306 --below p.dc1:3306"
+        assert await fleet.workstation.send(move)
+        assert await fleet.world.until(lambda: is_promising(fleet), 15)
+
+    run(script, "p@dc1 -> r1@dc2(r2@dc3)", STRICT, node_count=1)
 
 
 @pytest.mark.parametrize("features", [{}, {"filtered": ("r3",)}], ids=["delayed", "filtered"])

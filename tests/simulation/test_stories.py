@@ -100,10 +100,11 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
                 await asyncio.sleep(1)
                 assert "no recovery exists" not in status(fleet)
             story = re.fullmatch(
-                r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\. p\.dc1 \(site dc1\) is down\."
-                r" p\.dc1 will rejoin by itself.* Automatic failover is on hold until every server has been back and"
+                r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\."
+                r" p\.dc1 \(site dc1\) does not respond\. p\.dc1 will rejoin by itself.*"
+                r" Automatic failover is on hold until every server has been back and"
                 r" healthy for a minute, for 60 min at most\. .* would end with commits that wait, .*"
-                r" To do: start mysqld at p\.dc1:3306 with its data .*"
+                r" To do: check the host of p\.dc1:3306 and the network to it, or restart its mysqld with its data .*"
                 r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",
                 status(fleet),
             )
@@ -151,8 +152,11 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
     async def script(fleet: Fleet) -> None:
         cluster = fleet.clusters[0]
         assert await fleet.workstation.run(command)
-        await fail(fleet, cluster.members[0], 10)
-        assert " s. The primary p.dc1 (site dc1) is down. primacy waits, because " in status(fleet)
+        await fail(fleet, cluster.members[0], 3)
+        assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago, which ", status(fleet))
+        await asyncio.sleep(7)
+        now = r"stopped \d+ s ago, which an operator has accepted" if "downtime" in command else r"FAIL for \d+ s"
+        assert re.search(rf"{now}\. The primary p\.dc1 \(site dc1\) is down\. primacy waits, because ", status(fleet))
         await other_screens(fleet)
         assert (await follow_advice(fleet)).startswith(advice)
         assert cluster.published is not cluster.members[0]
@@ -219,6 +223,7 @@ def test_lost_region_is_told_by_its_former_primary_first() -> None:
         assert re.search(r"is reduced\. p\.dc1 \(site dc1\), .* are down\. Keep the data of p\.dc1", status(fleet))
         assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
         assert "GTIDs" not in str(health_of(fleet))
+        assert "recovery-blocked" not in str(health_of(fleet))
 
     run(script, "p@dc1 -> a@dc1 b@dc2 s1@dc3(s2@dc3)", standby_site="dc3", node_count=1)
 
@@ -251,7 +256,7 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
             await asyncio.sleep(22)
             assert re.match(
                 r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
-                r" r1\.dc2 \(site dc2\) is down\. To do: .*start or repair a replica",
+                r" r1\.dc2 \(site dc2\) does not respond\. To do: .*start or repair a replica",
                 status(fleet),
             )
         fleet.checker.on_fault()

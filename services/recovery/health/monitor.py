@@ -312,7 +312,7 @@ class HealthMonitor:
         self._held = held = defaultdict[str, list[BlockedFinding]](list)
         self._waits = waits = defaultdict[str, list[Wait]](list)
         for wait in self._app.waits:
-            if wait.is_alarm:
+            if wait.is_alarm and not wait.is_obsolete:
                 blocked[wait.blocked.cluster_id].append(wait.on_leader)
                 if wait.is_held:
                     held[wait.blocked.cluster_id].append(wait.on_leader)
@@ -407,7 +407,8 @@ class HealthMonitor:
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
         rejoining = self._rehearsed_rejoins(cluster_id, budget) if cluster.replaced else ()
-        facts = ClusterFacts(cluster, policy, history, self._held.get(cluster_id, ()), now, rejoining)
+        held, has_account = self._held.get(cluster_id, ()), self._app.node.has_replication_account
+        facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account)
         health.story.CopyFrom(story_of(health, facts))
         return health
 

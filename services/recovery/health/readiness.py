@@ -15,7 +15,7 @@ from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.registry_gates import Closed
-from services.recovery.core.cluster.remedies import of_rehearsal, why_refused
+from services.recovery.core.cluster.remedies import of_missing_acknowledger, of_rehearsal, why_refused
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
@@ -28,7 +28,7 @@ from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.health.group import not_ready
 from services.recovery.health.verdict import condition_of
-from services.shared.advice.advice import Advice, RunSql, WaitUntil, by_hand
+from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -143,11 +143,12 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     return not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
 
-def _broken_promises(failover: Plan, harms: Iterable[Weakness]) -> Iterator[Condition]:
+def _broken_promises(cluster: Cluster, failover: Plan, harms: Iterable[Weakness]) -> Iterator[Condition]:
     for harm, server, text in harms:
         if harm in _REASONS and not (harm is Harm.REPLICA_LOST and server in failover.lost_replicas):
-            reason, advice = _REASONS[harm]
-            yield not_ready(reason, text, advice.format(primary=failover.failed, server=server), server)
+            reason, work = _REASONS[harm]
+            advice = of_missing_acknowledger(cluster, failover) if harm is Harm.COMMITS_WAIT else NO_ADVICE
+            yield not_ready(reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server)
 
 
 def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
@@ -185,7 +186,7 @@ def failover_ready(
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
         problems.append((dry_run and dry_run.refusal) or _NOT_REHEARSED)
     else:
-        problems += _broken_promises(dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
+        problems += _broken_promises(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
         problems += _lost_replicas(dry_run.plan, members)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a dry run promotes {dry_run.plan.successor}" + (

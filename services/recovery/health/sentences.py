@@ -24,6 +24,8 @@ class Sentence(enum.Enum):
     WRITES_CLOSED = "{closure} since {time}."
     WRITES_RESUME = "writes are resuming."
     WRITES_FAIL = "writes FAIL for {span}."
+    WRITES_FAIL_PENDING = "writes stopped {span} ago, which becomes critical if it lasts."
+    WRITES_FAIL_ACCEPTED = "writes stopped {span} ago, which an operator has accepted."
     WRITES_MAY_FAIL = "writes may fail."
     WRITES_UNSAFE = "writes are not safe."
     WRITES_MISROUTED = "applications do not reach the primary."
@@ -34,6 +36,9 @@ class Sentence(enum.Enum):
     PRIMARY_DOWN = "The primary {server} is down."
     SERVER_DOWN = "{servers} is down."
     SERVERS_DOWN = "{servers} are down."
+    PRIMARY_SILENT = "The primary {server} does not respond."
+    SERVER_SILENT = "{servers} does not respond."
+    SERVERS_SILENT = "{servers} do not respond."
     WILL_REJOIN = "{server} will rejoin by itself."
     MAY_REJOIN = "{server} will rejoin by itself, unless it needs a rebuild."
     KEEP_DATA = "Keep the data of {server}, which may have the last writes."
@@ -54,6 +59,7 @@ class Sentence(enum.Enum):
     FURTHER_PROBLEMS = "`primacy status --full` lists {count} more."
     LOSSLESS_FAILOVER = "A failover now would promote {server}, and lose nothing."
     LOSSY_FAILOVER = "A failover now would promote {server}, and may lose the last writes."
+    COULD_NOT_REJOIN = "{server} could not rejoin afterwards, because mysql.replication_user is not set."
 
     # Earlier. These follow that word, and end with a `LossPhrase`.
     PROMOTED = "{verb} {when}, {former} -> {successor}, {loss}."

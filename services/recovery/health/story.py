@@ -18,6 +18,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
+from services.recovery.core.cluster.rehearsed import needs_account
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
@@ -79,6 +80,7 @@ class ClusterFacts:
         history: Its recoveries in the journal, oldest first.
         blocked: The recoveries that writes or a failover depend on, and that wait for an operator or a gate.
         rejoining: The servers that are down, and whose rejoin has passed its rehearsal.
+        has_replication_account: The settings of this node have one.
     """
 
     cluster: Cluster
@@ -87,6 +89,7 @@ class ClusterFacts:
     blocked: Sequence[BlockedFinding]
     now: datetime
     rejoining: Collection[InstanceKey] = ()
+    has_replication_account: bool = True
 
     @property
     def promotion(self) -> Recovery | None:
@@ -224,7 +227,8 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
 
     leading = _evidence(cause)
     if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
-        leading = _Problem([Sentence.PRIMARY_DOWN(server=facts.name_and_site(primary))], cause)
+        sentence = Sentence.PRIMARY_SILENT if primary.reading.has_timed_out else Sentence.PRIMARY_DOWN
+        leading = _Problem([sentence(server=facts.name_and_site(primary))], cause)
     already_named = (health.primary, cause.instance)
     endpoints = (str(server.key) for server in facts.cluster.servers)
     down = [endpoint for endpoint in endpoints if endpoint not in already_named and facts.down(endpoint)]
@@ -247,8 +251,7 @@ def _outage(
         if cause.reason in _SECOND_WRITER:
             return pb.Story.WRITES_UNSAFE, Sentence.WRITES_UNSAFE(), cause
         if cause.severity == SEVERITY_CRITICAL:
-            span = span_text(facts.now - _outage_start(health, facts))
-            return pb.Story.WRITES_FAIL, Sentence.WRITES_FAIL(span=span), cause
+            return pb.Story.WRITES_FAIL, _failure_sentence(health, cause, facts), cause
     for cause in causes:
         if cause.type == Condition.TYPE_WRITABLE and cause.status != Condition.STATUS_FALSE:
             silent = (other for other in causes if other.reason.startswith("unreachable-"))
@@ -258,6 +261,14 @@ def _outage(
         if cause.type == Condition.TYPE_FAILOVER_READY and cause.severity == SEVERITY_CRITICAL:
             return pb.Story.WRITES_MISROUTED, Sentence.WRITES_MISROUTED(), cause
     return None
+
+
+def _failure_sentence(health: pb.ClusterHealth, cause: Condition, facts: ClusterFacts) -> str:
+    """Return that writes fail. It follows the verdict in the same line, so it explains one that is not critical."""
+    span = span_text(facts.now - _outage_start(health, facts))
+    if health.verdict == pb.VERDICT_CRITICAL:
+        return Sentence.WRITES_FAIL(span=span)
+    return (Sentence.WRITES_FAIL_ACCEPTED if cause.accepted else Sentence.WRITES_FAIL_PENDING)(span=span)
 
 
 def _outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
@@ -341,8 +352,10 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
 
 
 def _down_sentence(endpoints: Sequence[str], facts: ClusterFacts) -> str:
-    servers = filter(None, map(facts.down, endpoints))
+    servers = list(filter(None, map(facts.down, endpoints)))
     names = list(dict.fromkeys(map(facts.name_and_site, servers)))
+    if any(server.reading.has_timed_out for server in servers):
+        return (Sentence.SERVERS_SILENT if len(names) > 1 else Sentence.SERVER_SILENT)(servers=names_text(names))
     return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=names_text(names))
 
 
@@ -397,11 +410,10 @@ def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
 
 
 def _waits(facts: ClusterFacts) -> Iterator[_Problem]:
-    """Yield the recoveries that wait. A former primary that is down needs none, whatever its replicas suggest."""
     for wait in facts.blocked:
         if wait.blocker is BlockerKind.ANTI_FLAPPING:
             yield _Problem([Sentence.EVIDENCE(evidence=wait.reason)], wait)
-        elif not (facts.is_replaced(str(wait.instance)) and facts.down(str(wait.instance))):
+        else:
             yield _Problem(_failed_attempt(wait, facts) or [Sentence.WAITING(reason=wait.reason)], wait)
 
 
@@ -456,6 +468,9 @@ def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem
         is_lossless = health.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
         sentence = Sentence.LOSSLESS_FAILOVER if is_lossless else Sentence.LOSSY_FAILOVER
         yield _Problem([sentence(server=facts.name(InstanceKey.parse(health.rehearsal.successor)))])
+        primary = facts.cluster.primary.instance if facts.cluster.primary else None
+        if primary and not facts.has_replication_account and needs_account(primary, RecoveryKind.REJOIN):
+            yield _Problem([Sentence.COULD_NOT_REJOIN(server=facts.name(primary.key))])
 
 
 # To do.

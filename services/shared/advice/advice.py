@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
@@ -45,14 +46,22 @@ def _as_json(value: object) -> object:
 
 @dataclass(frozen=True, slots=True)
 class StartServer:
-    """Start mysqld."""
+    """Start mysqld; if it `may_run`, it may hang or be cut off instead."""
 
     instance: InstanceKey
     with_data: bool = False
+    may_run: bool = False
+
+    @classmethod
+    def of(cls, server: Instance, *, with_data: bool = False) -> StartServer:
+        """Return the step that fits the failure of the last probe of a server."""
+        return cls(server.key, with_data, server.reading.has_timed_out)
 
     @property
     def text(self) -> str:
-        return f"start mysqld at {self.instance}" + (" with its data" if self.with_data else "")
+        check = f"check the host of {self.instance} and the network to it, or restart its mysqld"
+        start = check if self.may_run else f"start mysqld at {self.instance}"
+        return start + (" with its data" if self.with_data else "")
 
 
 @dataclass(frozen=True, slots=True)

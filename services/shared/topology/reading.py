@@ -76,6 +76,11 @@ class Reading(Value, frozen=True):
         return attempted is None or attempted - seen <= window
 
     @property
+    def has_timed_out(self) -> bool:
+        """Whether the last probe got neither a response nor a refusal, so that the process may still exist."""
+        return self.has_failed and self.failure_kind is FailureKind.TIMEOUT
+
+    @property
     def has_failed(self) -> bool:
         """Whether the server was never read, its last probe failed, or one hangs. An old reading is not a failure."""
         return not self.last_check_valid and not self.outdated

@@ -55,6 +55,7 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
     },
     **{request: [request()] for request in (advised.acknowledge_all, advised.enable_recoveries)},
     advised.rebuild: [advised.rebuild(SERVER), advised.rebuild(SERVER, from_primary=True)],
+    advised.relocate: [advised.relocate(SERVER, InstanceKey("db9", 3306))],
     advised.acknowledge: [advised.acknowledge(SERVER), advised.acknowledge(ID)],
     advised.read_only: [advised.read_only(SERVER, on=True), advised.read_only(SERVER, on=False)],
     advised.end_downtime: [advised.end_downtime(CLUSTER, ID), advised.end_downtime(Scope("", SERVER), str(SERVER))],

@@ -17,6 +17,7 @@ from primacy.recovery.v1 import node_report_pb2
 from lab.nodes.registry_items import policy_item
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
+from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.advice import Problem
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
@@ -25,6 +26,7 @@ from services.recovery.health.budget import Budget
 from services.recovery.health.group import GroupView, why_blind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.readiness import login_failed
+from services.recovery.health.sentences import Sentence
 from services.recovery.health.verdict import OF_ANALYSIS
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.registry.items import FLEET
@@ -44,7 +46,10 @@ from tests.support.recovery.topologies import (
     UNREADABLE,
     P,
     key,
+    mariadb_primary,
+    mariadb_replica,
     primary,
+    record_of,
     replica,
     snapshot,
     uuid,
@@ -100,6 +105,18 @@ async def test_policy_that_would_refuse_shows_at_once(semi_sync: SemiSync, polic
     scene.node.apply_registry(policy_item(FLEET, **policy))
     assert await scene.verdict() == (pb.VERDICT_PENDING if reason else pb.VERDICT_HEALTHY)
     assert scene.ready.reason == reason
+
+
+@pytest.mark.parametrize("has_account", [True, False])
+async def test_primary_that_could_not_rejoin_is_noted_without_an_alarm(has_account: bool) -> None:
+    scene = Scene()
+    replicas = (mariadb_replica(name, io_state=ThreadState.ON) for name in "ab")
+    scene.state.replace_topology(snapshot(server := mariadb_primary(reading=READ), *replicas))
+    scene.state.change_primaries([record_of(server)], first=True)
+    app = RecoveryApp(replace(scene.node.app.node, has_replication_account=has_account))
+    scene.monitor = HealthMonitor(app, lambda: scene.view, lambda: scene.now)
+    assert await scene.verdict() == pb.VERDICT_HEALTHY
+    assert (Sentence.COULD_NOT_REJOIN(server="p") in scene.monitor.clusters[CLUSTER].story.why) is not has_account
 
 
 MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/vip",))),))

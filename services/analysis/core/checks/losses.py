@@ -111,7 +111,7 @@ def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: s
     if export:
         advice = by_hand(f"write the missing data again from the export that `primacy history {export}` names")
     else:
-        advice = NO_ADVICE if answers else Advice.of(StartServer(former, with_data=True))
+        advice = NO_ADVICE if answers else Advice.of(StartServer.of(server, with_data=True))
     verb = "has" if answers and not export else "had"
     description = f"it {verb} {_counted(lost)} that {present.key} lacks, and on which clients may rely"
     return Seen(former, f"{description} ({_shown(text)})", advice, text)

@@ -136,7 +136,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     replaceable = any(instance.reading.last_check_valid for instance in view.in_order() if instance.key != first.key)
     if not first.reading.last_check_valid:
         others = "" if replaceable else ", nor does any other server of the cluster"
-        return _answer(first, str(first.key)) + others, Advice.of(StartServer(first.key))
+        return _answer(first, str(first.key)) + others, Advice.of(StartServer.of(first))
     if _lacks_acknowledgers(first, view):
         return f"commits on {first.key} wait for acknowledgements that no replica sends", ACKNOWLEDGING_REPLICA
     if first.commit_wait is not None and _commits_wait(first, view):
@@ -220,9 +220,9 @@ def down(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, f"{_answer(instance)}, and never did", by_hand("check its address"))
         elif instance.role in REPLACED and not instance.sources and view.recorded_primary is not None:
             description = f"{_answer(instance)}; {view.recorded_primary.key} was promoted in its place"
-            yield Seen(instance.key, description, Advice.of(StartServer(instance.key, with_data=True)))
+            yield Seen(instance.key, description, Advice.of(StartServer.of(instance, with_data=True)))
         else:
-            yield Seen(instance.key, _answer(instance), Advice.of(StartServer(instance.key)))
+            yield Seen(instance.key, _answer(instance), Advice.of(StartServer.of(instance)))
 
 
 def refused(view: ClusterView) -> Iterator[Seen]:
@@ -420,7 +420,7 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     top = above.servers[-1] if above.servers else view.at(view.sources[replica.key][0])
     end = top.key if top is not None else view.sources[replica.key][0]
     if top is None or top.reading.has_failed:
-        why, advice = "does not respond", Advice.of(StartServer(end))
+        why, advice = "does not respond", Advice.of(StartServer(end) if top is None else StartServer.of(top))
     elif not top.sources:
         why, advice = f"does not replicate from the primary {primary.key}", NO_ADVICE
     else:

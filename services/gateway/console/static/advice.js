@@ -27,6 +27,7 @@ const BUTTONS = {
   StartRebuild: (request, _, givesUp) => [`Rebuild ${request.instance}`, () => actions.rebuild(request.instance, request, givesUp)],
   StartReplication: change('StartReplication', 'Start replication of'),
   RestartReplication: change('RestartReplication', 'Restart replication of'),
+  Relocate: change('Relocate', 'Move'),
   Reattach: change('Reattach', 'Reattach'),
   SkipTransaction: change('SkipTransaction', 'Skip the transaction on', { isRisky: true, text: 'This only makes the GTID sets equal. The data may still differ: compare it.' }),
   SetSemiSync: change('SetSemiSync', 'Change semi-sync of'),

@@ -134,8 +134,9 @@ def _of_dead_tier(problem: Problem, server: Instance, known: DecisionInput) -> A
 def _of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
     """Return first the start of each server that is down and would acknowledge: replicas, then former primaries."""
     advice, replicas = NO_ADVICE, known.cluster.snapshot.direct_replicas(primary.key)
-    starts = [StartServer(replica.key) for replica in replicas if replica.reading.has_failed]
-    starts += (StartServer(former, with_data=True) for former in rejoining(known))
+    starts = [StartServer.of(replica) for replica in replicas if replica.reading.has_failed]
+    formers = (instance_of(known.cluster.snapshot, former) for former in rejoining(known))
+    starts += (StartServer.of(former, with_data=True) for former in formers)
     for start in starts[:_MOST_NAMED]:
         advice |= Advice.of(start)
     awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []

@@ -159,12 +159,14 @@ class Wait:
     Attributes:
         on_leader: What blocks it on the leader, as far as this node can tell.
         action: The procedure that is held back; None: only an operator can decide.
+        is_obsolete: Its finding takes a replaced server or a passive co-primary for the primary, so nothing is owed.
     """
 
     row: Row
     blocked: BlockedFinding
     on_leader: BlockedFinding
     action: Action | None = None
+    is_obsolete: bool = False
 
     @property
     def server(self) -> InstanceKey:

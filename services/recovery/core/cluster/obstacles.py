@@ -10,11 +10,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from services.recovery.core.cluster import remedies
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.cluster.directory import keeps_primary, why_superseded
 from services.recovery.core.cluster.evidence import is_current
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.situation import instance_of
-from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
@@ -116,4 +118,9 @@ def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, 
     elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
         plan = known.plan(action) if finding.actionable and action.kind is not None else None
         on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {remedies.planned(plan)}")
-    decision.waits.append(Wait(action.row, blocked, on_leader, action))
+    decision.waits.append(Wait(action.row, blocked, on_leader, action, _is_obsolete(finding, known.cluster)))
+
+
+def _is_obsolete(finding: Finding, cluster: Cluster) -> bool:
+    has_no_claim = finding.instance in cluster.replaced or keeps_primary(finding, cluster.snapshot, cluster.record)
+    return has_no_claim and bool(why_superseded(finding, cluster.snapshot, cluster.record))

@@ -309,10 +309,15 @@ def upgrade(known: DecisionInput, server: Instance) -> list[Upgrade]:
     return [Upgrade(server.key, ".".join(map(str, wanted)))]
 
 
-def _account(known: DecisionInput, server: Instance, kind: RecoveryKind) -> list[ByHand]:
-    """Return the step for a new channel on MariaDB, which never shows the password of another. A dry run has none."""
+def needs_account(server: Instance, kind: RecoveryKind) -> bool:
+    """Return whether a procedure creates a channel on MariaDB, which never shows the password of another."""
     keeps_channel = kind is RecoveryKind.REJOIN and bool(server.channels)
-    if known.has_replication_account or keeps_channel or server.flavor is not Flavor.MARIADB:
+    return server.flavor is Flavor.MARIADB and not keeps_channel
+
+
+def _account(known: DecisionInput, server: Instance, kind: RecoveryKind) -> list[ByHand]:
+    """Return the step for a missing replication account, which no dry run notices."""
+    if known.has_replication_account or not needs_account(server, kind):
         return []
     return [ByHand("set mysql.replication_user and its password file on every node, and restart the nodes")]
 
@@ -332,7 +337,7 @@ def will_rejoin(known: DecisionInput, server: Instance) -> bool:
 
 def restart(known: DecisionInput, server: Instance) -> Advice:
     """Return how a replaced server that is down becomes a replica."""
-    start, rejoin = Advice.of(StartServer(server.key, with_data=True)), advised.rejoin(server.key)
+    start, rejoin = Advice.of(StartServer.of(server, with_data=True)), advised.rejoin(server.key)
     if server.allows_anonymous:
         return start
     if will_rejoin(known, server):

@@ -6,18 +6,22 @@ from collections.abc import Sequence
 from functools import reduce
 from operator import or_
 
+from services.recovery.core.candidates.outcome import why_no_acknowledger
 from services.recovery.core.cluster import rehearsed
 from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.cluster import FORKED
+from services.recovery.core.cluster.cluster import FORKED, Cluster
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.earlier_recoveries import last_attempt
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.registry_gates import Closed
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model import advised
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.changes.procedure import plan_change
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -29,7 +33,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
-from services.shared.registry.policy import Durability, LossRule
+from services.shared.registry.policy import Durability, LossRule, Mode
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
@@ -43,7 +47,7 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
         else:
             failover = rehearsed.failover(known, primary.key).when("it is permanently gone")
             without_it = failover or rehearsed.forgetting(silent[0].key)
-        start = Advice.of(StartServer(silent[0].key, with_data=True))
+        start = Advice.of(_start(silent[0]))
         return f"{silent[0].key} may have been promoted, and does not respond", start | without_it
 
     reason = "; ".join(_rivalry(rival, primary) for rival in contenders)
@@ -55,6 +59,12 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
     choices = [member for member in responding if member is primary or member in (writers or responding)]
     adoptions = (rehearsed.adoption(known, member) for member in _best_first(choices, known))
     return reason, reduce(or_, (*adoptions, *(Advice.of(advised.split(rival.key)) for rival in contenders)))
+
+
+def _start(member: Member) -> StartServer:
+    if member.instance is None:
+        return StartServer(member.key, with_data=True)
+    return StartServer.of(member.instance, with_data=True)
 
 
 def _rivalry(rival: Member, primary: Member) -> str:
@@ -104,7 +114,7 @@ def _return_of_data(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return how a server with the data of a failed primary returns. If that one has lost it, replicas come first."""
     silent = [member for member in known.cluster.others if member.role is Role.REPLICA and member.state is State.SILENT]
     if silent and _runs_without_data(known, primary):
-        return Advice.of(*(StartServer(replica.key, with_data=True) for replica in silent)) | _revival(known, primary)
+        return Advice.of(*map(_start, silent)) | _revival(known, primary)
     return _revival(known, primary) | by_hand("start one of its replicas")
 
 
@@ -114,7 +124,7 @@ def _runs_without_data(known: DecisionInput, server: InstanceKey) -> bool:
 
 def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, Advice]:
     names = ", ".join(str(server.key) for server in replicas)
-    start = Advice.of(*(StartServer(server.key, with_data=True) for server in replicas))
+    start = Advice.of(*map(_start, replicas))
     forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="what only that server has"))
     return f"{primary.key} has restarted without transactions that it had, and {names} may have them", start | forget
 
@@ -171,7 +181,7 @@ def _revival(known: DecisionInput, primary: InstanceKey) -> Advice:
         return by_hand(f"if the lost data of {primary} still exists, restart its mysqld with that data")
     server = instance_of(known.cluster.snapshot, primary)
     is_stalled = server.stalled and server.reading.last_check_valid
-    return Advice.of(FreeDisk(primary) if is_stalled else StartServer(primary, with_data=True))
+    return Advice.of(FreeDisk(primary) if is_stalled else StartServer.of(server, with_data=True))
 
 
 def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
@@ -283,6 +293,26 @@ def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
         return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
     return by_hand("set a strict durability, or relax the loss rule")
+
+
+def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:
+    """Return the move of an indirect replica that would acknowledge before and after a failover, if any."""
+    if failover.successor is None or cluster.policy.mode is not Mode.ACT or not cluster.policy.is_strict:
+        return NO_ADVICE
+    primary, siblings = failover.failed, cluster.snapshot.direct_replicas(failover.failed)
+    writers = [instance_of(cluster.snapshot, key) for key in (primary, failover.successor)]
+    for member in cluster.with_role(Role.REPLICA):
+        replica = member.reading
+        if replica is None or not member.replicates or primary in member.sources:
+            continue
+        is_reserved = replica.downtime is not None or cluster.standby_of(replica.key)
+        if is_reserved or any(why_no_acknowledger(replica, writer, siblings, cluster) for writer in writers):
+            continue
+        if not plan_change(
+            ChangeContext(cluster, ChangeRequest(ChangeKind.RELOCATE, replica.key, primary))
+        ).refusal_reason:
+            return Advice.of(advised.relocate(replica.key, primary).that("lets it acknowledge"))
+    return NO_ADVICE
 
 
 def _of_no_candidate(primary: InstanceKey) -> Advice:

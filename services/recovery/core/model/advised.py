@@ -89,6 +89,11 @@ def reset_replication(server: InstanceKey, channel: str = "") -> Request:
     return _of_channel("ResetReplica", "reset", server, channel)
 
 
+def relocate(replica: InstanceKey, source: InstanceKey) -> Request:
+    fields = {"instance": replica, "source": source}
+    return Request.of(_TOPOLOGY + "Relocate", fields, "server", "relocate", replica, "--below", source)
+
+
 def reattach(server: InstanceKey, channel: str = "") -> Request:
     return _of_channel("Reattach", "reattach", server, channel)
 
