@@ -307,6 +307,22 @@ async def active_and_passive_co_primary_exchange_their_roles(fleet: Fleet) -> No
     assert (p.variables.read_only, r1.channel.replicates) == (True, True)
 
 
+@case(replace(READ_ONLY, co_primary="r1"))
+async def drained_co_primary_is_stopped_without_an_alarm(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    await run(fleet, f"drain {p.key}")
+    await p.shut_down()
+    await wait(fleet, 25)
+    assert health_of(fleet).verdict == health_pb2.VERDICT_HEALTHY
+    assert "primacy waits" not in str(health_of(fleet).story)
+
+    p.start()
+    await run(fleet, f"undrain {p.key}")
+    assert await fleet.world.until(lambda: r1.channel.replicates, 70)
+    await wait(fleet, 3)
+    assert_whole(fleet, [r1])
+
+
 @case(READ_ONLY)
 async def blank_server_is_cloned_into_a_cluster_without_an_alarm(fleet: Fleet) -> None:
     cluster, blank = fleet.clusters[0], fleet.add_server(InstanceSpec("n", "dc1"))

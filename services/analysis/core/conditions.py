@@ -157,11 +157,18 @@ def _is_receiving(replica: Instance) -> bool:
     return receives and not replica.reading.has_failed
 
 
+def _comparable(view: ClusterView) -> Iterator[Instance]:
+    """Yield the servers that respond, except a primary whose co-primary does not: that gap is one of the co-primary."""
+    for server in view.in_order():
+        partners = [view.at(source) for source in server.sources] if server.co_primary else []
+        is_alone = bool(partners) and all(partner and not partner.reading.last_check_valid for partner in partners)
+        if server.reading.last_check_valid and not (is_alone and server in view.writers):
+            yield server
+
+
 def _replicating(view: ClusterView) -> Iterator[Gap]:
     yield from _unread(view.in_order())
-    for server in view.in_order():
-        if not server.reading.last_check_valid:
-            continue
+    for server in _comparable(view):
         links = view.context.progress.get(server.key, Progress()).links
         if not server.sources and server.group is None and server is not view.primary:
             yield Gap(server.key, "it has no source")
@@ -180,9 +187,7 @@ def _replicating(view: ClusterView) -> Iterator[Gap]:
 
 def _consistent(view: ClusterView) -> Iterator[Gap]:
     yield from _unread(view.in_order())
-    for server in view.in_order():
-        if not server.reading.last_check_valid:
-            continue
+    for server in _comparable(view):
         if exclusion := _exclusion(server):
             yield Gap(server.key, "its transactions cannot be compared with those of its sources", accepted=exclusion)
         elif server.errant_gtid_unknown_reason:

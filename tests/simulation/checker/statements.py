@@ -232,7 +232,9 @@ class Statements:
             acknowledgers = [other for other in acknowledgers if sites[other.host] != sites[primary.host]]
         is_strict = all(policy.is_strict for policy in truth.orders.policies)
         is_waiting = primary.variables.source_enabled and (server.channel.acknowledges or is_strict)
-        if server is primary or any(other.channel.receives_from(server) for other in staying):
+        # A co-primary without writes of its own only returns to the primary what that has sent.
+        served = [other for other in staying if other is not primary or not server.data.rows <= primary.data.rows]
+        if server is primary or any(other.channel.receives_from(server) for other in served):
             truth.tally.violate(Violation.NOT_DRAINED, f"{server} may be stopped, but is the primary or a source")
         elif is_waiting and not acknowledgers:
             truth.tally.violate(Violation.NOT_DRAINED, f"{server} may be stopped, but no other replica acknowledges")
