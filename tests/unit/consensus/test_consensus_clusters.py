@@ -139,6 +139,18 @@ def test_effect_of_a_step_is_newer_than_every_version_before_it_and_stays_with_i
     assert (endpoints.count("a:3306"), len(endpoints)) == (1, MAX_OTHER_EFFECTS + 2)
 
 
+def test_origin_of_a_claim_lasts_as_long_as_the_claim() -> None:
+    group = Group(*(member(name, Role.CLAIMED, claimed_by_recovery=True) for name in "ab"))
+
+    def claimed_by_recovery() -> list[str]:
+        return [server.server_uuid for server in group.machine.clusters.get("c1").members if server.claimed_by_recovery]
+
+    group.update(member("a", Role.CLAIMED), member("b", Role.LEFT, claimed_by_recovery=True))
+    assert claimed_by_recovery() == ["a"]
+    group.publish("b")
+    assert claimed_by_recovery() == []
+
+
 def test_errant_transactions_are_known_only_until_a_member_replicates_or_leads_again() -> None:
     known = {"acknowledged": b"bound", "errant": b"classes"}
     group = Group(*(member(name, Role.DIVERGED, **known) for name in "abc"))

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "f97af4c1a159236e6222072a21674a13"
+DIGEST = "0f079f6051c87b42b7d5acb240fbb9c4"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -518,6 +518,8 @@ def test_publication(servers: tuple[Instance, ...], more: dict[str, Any], expect
 
 
 OWED = recorded(p={"owes_writes": True})
+IN_DOUBT = recorded(Role.CLAIMED, a={"claimed_by_recovery": True})
+WRITTEN_TO = replace(READ_ONLY, executed_gtid_set=gtids(102), **RESTARTED)
 DEMOTED = replace(READ_ONLY, channels=replica("p", source=A.key, io_state=ThreadState.OFF).channels)
 REORDERED = mariadb_primary(reading=READ, mariadb_gtid_state=MariadbGtidState("", "0-1-101,0-7-102"))
 PREDECESSOR = mariadb_replica("a", server_id=7, executed_gtid_set="0-7-102", **ON)
@@ -603,6 +605,16 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (DEMOTED, replace(A, read_only=False, super_read_only=False)),
         {"record": recorded(Role.CLAIMED, p={"owes_writes": True})}, Row.ADOPT, RecoveryKind.DEAD_PRIMARY,
     ),
+    "a promotion in doubt takes effect": (
+        (READ_ONLY, BY_HAND), {"record": IN_DOUBT}, Row.ADOPT, RecoveryKind.DEAD_PRIMARY,
+    ),
+    "the same, after further writes": ((WRITTEN_TO, BY_HAND), {"record": IN_DOUBT}, Row.PROMOTION_UNDONE, FENCE),
+    "the same, once it is undone": (
+        (WRITTEN_TO, DETACHED), {"record": IN_DOUBT}, Row.CLAIM_ENDED, RecoveryKind.RESTARTED_PRIMARY,
+    ),
+    "the same, if it has taken writes": (
+        (WRITTEN_TO, BRANCHED), {"record": IN_DOUBT}, Row.CONTESTED, {"a": Role.RIVAL},
+    ),
     "a fence has begun after its rollback": (
         (replace(UP, settings=ServerSettings(offline_mode=True)), A), {"record": OWED},
         Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY,
@@ -671,6 +683,35 @@ def test_row_leads_to_a_procedure_or_to_notes(
     decision = decided(*servers, **more)
     assert row in decision.rows
     assert (decision.procedure.kind if decision.procedure else roles(decision)) == expected
+
+
+def test_promotion_is_undone_without_a_comparison_and_not_while_its_recovery_runs() -> None:
+    node = node_with(WRITTEN_TO, BY_HAND, record=IN_DOUBT)
+    fence = node.app.decisions.decision_for(CLUSTER).procedure
+    assert fence is not None
+    assert (fence.server, fence.target) == (A.key, None)
+
+    running = Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, successor=A.key)
+    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
+    assert not node.app.decisions.decision_for(CLUSTER).fences
+
+
+@pytest.mark.parametrize(
+    ("promoted", "role", "first"),
+    [
+        (BY_HAND, Role.CLAIMED, "`primacy server read-only a:3306 on` undoes its promotion"),
+        (replace(BY_HAND, executed_gtid_set=AHEAD), Role.CLAIMED, "`primacy adopt a:3306"),
+        (BY_HAND, Role.RIVAL, "`primacy adopt p:3306"),
+        (replace(BY_HAND, executed_gtid_set=AHEAD), Role.RIVAL, "`primacy adopt a:3306"),
+    ],
+    ids=["claim", "claim with writes", "rival", "rival with writes"],
+)
+def test_promotion_by_an_operator_stays_and_a_choice_without_loss_comes_first(
+    promoted: Instance, role: Role, first: str
+) -> None:
+    decision = decided(WRITTEN_TO, promoted, role=role)
+    assert decision.procedure is None
+    assert decision.waits[0].blocked.advice.text.startswith(first)
 
 
 def test_stopped_replica_waits_for_its_source_the_policy_and_the_end_of_a_pause() -> None:

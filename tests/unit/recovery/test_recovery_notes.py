@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.cluster.notes import notes_of_end
+from services.recovery.core.cluster.notes import notes_of_end, notes_of_steps
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
@@ -59,6 +59,17 @@ def test_what_a_rollback_owes(kind: RecoveryKind, steps: tuple[Step, ...], expec
     members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
 
     assert (members[P].owes_writes, members[A.key].role) == expected
+
+
+@pytest.mark.parametrize("is_read_only", [True, False], ids=["promotion", "adoption"])
+def test_claim_is_that_of_the_recovery_only_if_the_server_was_read_only(is_read_only: bool) -> None:
+    cluster = cluster_of(UP, replace(A, read_only=is_read_only), record=record_of(UP, A))
+    run = Run(Recovery("r", FAILOVER, CLUSTER, P), cluster, timedelta(seconds=1))
+    run.snapshot = cluster.snapshot
+
+    (note,) = notes_of_steps(run, [replace(PROMOTE, state=StepState.RUNNING)])
+
+    assert (note.role, note.claimed_by_recovery) == (Role.CLAIMED, is_read_only)
 
 
 def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:

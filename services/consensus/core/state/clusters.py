@@ -251,7 +251,7 @@ class ClusterRecords:
         """Return a record with notes, which neither give nor take the role `PRIMARY`, also in another cluster."""
         members, primary_uuid = {member.server_uuid: member for member in record.members}, record.primary_uuid
         for given in notes:
-            note = replace(given, subcluster=given.subcluster or members.get(given.server_uuid, given).subcluster)
+            note = _with_lasting_facts(given, members.get(given.server_uuid, given))
             if note.server_uuid == primary_uuid != "":
                 members[primary_uuid] = replace(note, role=Role.PRIMARY, endpoint=members[primary_uuid].endpoint)
             elif note.role is not Role.PRIMARY and self._may_note(record.cluster_id, note.server_uuid):
@@ -293,7 +293,15 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
 def _after_publication(member: ClusterMember) -> ClusterMember:
     position = "" if member.role is Role.PRIMARY else member.position  # It is from the start of its epoch.
     role = _AFTER_PUBLICATION.get(member.role, member.role)
-    return replace(_without_back_off(member), role=role, position=position, owes_writes=False)
+    return replace(
+        _without_back_off(member), role=role, position=position, owes_writes=False, claimed_by_recovery=False
+    )
+
+
+def _with_lasting_facts(note: ClusterMember, stored: ClusterMember) -> ClusterMember:
+    """Return a note with what it does not replace: the subcluster, and the origin of a claim that continues."""
+    by_recovery = note.role is Role.CLAIMED and (note.claimed_by_recovery or stored.claimed_by_recovery)
+    return replace(note, subcluster=note.subcluster or stored.subcluster, claimed_by_recovery=by_recovery)
 
 
 def _without_outdated_errant(member: ClusterMember) -> ClusterMember:

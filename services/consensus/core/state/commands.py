@@ -221,6 +221,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     skipped: str = ""
     rewound: str = ""
     rewind_id: str = ""
+    claimed_by_recovery: bool = False
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -126,7 +126,7 @@ def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
     return stays and is_uncontested(primary, known) and not is_behind(primary, known)
 
 
-# Promotions by others.
+# Promotions that are not published.
 
 
 def is_promoted(member: Member, known: DecisionInput) -> bool:
@@ -139,6 +139,16 @@ def is_promoted(member: Member, known: DecisionInput) -> bool:
     # A promotion removes the channel last. Until then it is connected, but to a primary whose writes are blocked.
     is_unfinished = member.role is Role.CLAIMED and known.primary.record.owes_writes
     return is_unfinished or not is_receiving(reading)
+
+
+def was_left_in_doubt(member: Member, known: DecisionInput) -> bool:
+    """A recovery has promoted it, not an operator, and no procedure is open that could still publish it."""
+    return member.record.claimed_by_recovery and known.open is None
+
+
+def is_overtaken(member: Member, known: DecisionInput) -> bool:
+    """The primary, or a replica that may be promoted, responds and has transactions of the primary that it lacks."""
+    return bool(evidence.ahead_of(member, known))
 
 
 def may_have_branched(member: Member, known: DecisionInput) -> bool:

@@ -121,9 +121,10 @@ WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.FENCE_LIFTED, FENCED + UNUSABLE, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.STARTED_WRITABLE, REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
+    Rule(Row.PROMOTION_UNDONE, CLAIMED, SAME, [it.takes_writes, it.was_left_in_doubt, it.is_overtaken], do.undo),
     Rule(Row.RIVAL, CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice),
 )
-"""No member but the primary takes writes, unless an operator has promoted it."""
+"""No member but the primary takes writes, unless an operator has promoted it, or it can be adopted."""
 
 OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.OTHER_WRITER, PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence),

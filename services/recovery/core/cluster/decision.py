@@ -70,6 +70,7 @@ class Row(enum.Enum):
     FENCE_LIFTED = enum.auto()
     STARTED_WRITABLE = enum.auto()
     FENCE_BYPASSED = enum.auto()
+    PROMOTION_UNDONE = enum.auto()
     RIVAL = enum.auto()
 
     OTHER_WRITER = enum.auto()

@@ -122,6 +122,13 @@ def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, reason, compared_with)
 
 
+def undo(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Make it read-only. Its claim then ends, or it is a `rival` if it has taken writes."""
+    reason = "a recovery has left its promotion in doubt, and it cannot be completed without a loss"
+    # A fence with a comparison would make it `diverged`, and so give up its writes without an operator.
+    yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, reason)
+
+
 def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
     """Promote a replica in its place."""
     yield known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))

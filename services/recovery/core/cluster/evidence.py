@@ -82,6 +82,22 @@ def _has_unfiltered_original(member: Member, known: DecisionInput) -> bool:
     return unfiltered_original(known.situation(known.primary.key), member.reading) is not None
 
 
+# A promotion that is not published.
+
+
+def ahead_of(promoted: Member, known: DecisionInput) -> list[Member]:
+    """Return the members that could be the primary instead of a promoted one, and have what its adoption would lose."""
+    if promoted.reading is None:
+        return []
+    cluster, holders = known.cluster, abandoned(known.situation(known.primary.key), promoted.reading)
+    return [
+        member
+        for member in cluster.with_role(Role.PRIMARY, Role.REPLICA, Role.LEFT)
+        if member.key in holders and member.reading is not None and not member.is_forked
+        if member.role is Role.PRIMARY or not cluster.banned(member.reading)
+    ]
+
+
 # A primary that has restarted.
 
 

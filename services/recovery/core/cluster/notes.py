@@ -71,11 +71,16 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     """Return the roles that follow from steps, by the record when this leader began the recovery."""
     before, notes = run.cluster.record, []
     for step in steps if before is not None else ():
-        member = _member(before, run.server(step.instance)) if step.instance is not None else None
-        if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
+        if step.instance is None:
+            continue
+        server = run.server(step.instance)
+        member = _member(before, server)
+        if member.server_uuid and member.role is not Role.PRIMARY:
             role = command_class(step).role_after(step, member.role, run.recovery)
             is_copy = (step.kind, step.state) == (StepKind.COMPARE, StepState.DONE)
             member = member.with_data_of_primary() if is_copy else member
+            if role is Role.CLAIMED:  # An adoption has the same step, for a server that is writable already.
+                member = replace(member, claimed_by_recovery=server.read_only is True)
             notes += [replace(member, role=role)] if role is not None else []
             if step.kind is StepKind.REWIND:  # The log may be cut from the intent on.
                 notes.append(replace(member, rewound=run.recovery.rewound, rewind_id=run.recovery.recovery_id))

@@ -55,6 +55,8 @@ class MemberRecord:
         skipped: MariaDB: GTIDs that a primary wrote before its promotion, and that this member never receives.
         rewound, rewind_id: The GTID set that a rewind was ordered to cut from its log, and that recovery. Empty: there
             was none, or its rows are known to be gone.
+        claimed_by_recovery: Of a `claimed` member: it was read-only until a recovery began to promote it. Consensus
+            keeps this for as long as the member has that role.
     """
 
     server_uuid: str
@@ -76,6 +78,7 @@ class MemberRecord:
     skipped: str = ""
     rewound: str = ""
     rewind_id: str = ""
+    claimed_by_recovery: bool = False
 
     @property
     def has_unacknowledged_surplus(self) -> bool:

@@ -7,7 +7,7 @@ from functools import reduce
 from operator import or_
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.cluster import rehearsed
+from services.recovery.core.cluster import evidence, rehearsed
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import FORKED, Cluster
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
@@ -32,7 +32,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
-from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown
 from services.shared.registry.policy import Durability, LossRule, Mode
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -75,13 +75,25 @@ def _rivalry(rival: Member, primary: Member) -> str:
 
 
 def _best_first(members: Sequence[Member], known: DecisionInput) -> list[Member]:
-    """Return members with the writers first, by the number of their replicas; then by how little they lack."""
+    """Return members in the order in which to keep them.
+
+    Those that lack nothing of the others come first. Then come the writers, by the number of their replicas, and then
+    the rest, by how little they lack.
+    """
+
+    def lacks_nothing(member: Member) -> bool:
+        if any(other.is_forked for other in members):  # Equal GTIDs then prove nothing.
+            return False
+        return all(other.compared_with(member) == Same() for other in members if other is not member)
 
     def followers(member: Member) -> int:
         replicas = known.cluster.snapshot.direct_replicas(member.key) if member.takes_writes else ()
         return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas)
 
-    return sorted(_most_complete(members), key=lambda member: (followers(member), member.takes_writes), reverse=True)
+    def rank(member: Member) -> tuple[bool, int, bool]:
+        return lacks_nothing(member), followers(member), member.takes_writes
+
+    return sorted(_most_complete(members), key=rank, reverse=True)
 
 
 def _amount(comparison: Comparison) -> str:
@@ -218,6 +230,18 @@ def _demotion(server: InstanceKey) -> Advice:
     return Advice.of(demote) | Advice.of(advised.split(server))
 
 
+def _of_refused_adoption(known: DecisionInput, server: InstanceKey) -> Advice:
+    """Return the choice between a promoted member and the others. Its demotion comes first if that loses nothing."""
+    promoted = known.cluster.member_at(server)
+    if promoted is None:
+        return _demotion(server)
+    adoption = rehearsed.adoption(known, promoted)
+    if any(promoted.compared_with(member) == Same() for member in evidence.ahead_of(promoted, known)):
+        demote = advised.read_only(server, on=True).that("undoes its promotion, which loses nothing")
+        return Advice.of(demote) | adoption | Advice.of(advised.split(server))
+    return adoption | _demotion(server)
+
+
 def _of_other_writer(known: DecisionInput, action: Action) -> Advice:
     for server in known.cluster.servers:
         if server.takes_writes and server.key != action.server and server.group is None:
@@ -245,8 +269,7 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
     reason = why_refused(plan)
     if action.row is Row.ADOPT and action.target is not None:
-        successor = known.cluster.member_at(action.target)
-        advice = (rehearsed.adoption(known, successor) if successor else NO_ADVICE) | _demotion(action.target)
+        advice = _of_refused_adoption(known, action.target)
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
     if _why_loss_refused(plan):
         reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
