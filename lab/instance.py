@@ -30,7 +30,8 @@ from lab.tls import tls
 from lab.topology import InstanceSpec
 from services.shared.topology.server import Flavor
 
-_START_TIMEOUT_S: Final = 60.0
+_START_TIMEOUT_S: Final = 180.0
+"""A start that upgrades the data directory takes over a minute on busy cores."""
 _SHUTDOWN_TIMEOUT_S: Final = 30.0
 _KILL_TIMEOUT_S: Final = 10.0
 _POLL_S: Final = 0.01
