@@ -68,4 +68,5 @@ def test_no_character_that_a_terminal_obeys_is_written() -> None:
 
 
 def test_documented_shape_of_an_export_has_the_fields_of_its_summary() -> None:
-    assert {field.name for field in fields(files.Export)} - {"path"} == Export.__annotations__.keys() - {"directory"}
+    of_summary = Export.__annotations__.keys() - {"directory", "rewound"}
+    assert {field.name for field in fields(files.Export)} - {"path"} == of_summary

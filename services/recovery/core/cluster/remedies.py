@@ -131,7 +131,8 @@ def _return_of_data(known: DecisionInput, primary: InstanceKey) -> Advice:
 
 
 def _runs_without_data(known: DecisionInput, server: InstanceKey) -> bool:
-    return known.primary.key == server and known.primary.state in (State.LOST_DATA, State.OTHER_SERVER)
+    primary = known.cluster.primary
+    return primary is not None and primary.key == server and primary.state in (State.LOST_DATA, State.OTHER_SERVER)
 
 
 def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, Advice]:
