@@ -189,7 +189,7 @@ class SuiteNode:
             process.signal(number)
 
     def _waiting_for(self, service: Service) -> dict[str, Any]:
-        """Return the options of a call that waits for a service whose process runs, but may not listen yet."""
+        """Return the options of a call that waits for a service that has started, but may not listen yet."""
         is_running = service in self.processes and self.processes[service].running
         return {"timeout": _CALL_TIMEOUT_S, "wait_for_ready": is_running}
 

@@ -177,7 +177,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         observers=[_observer_to_proto(observer) for observer in finding.observation.observers],
         observers_waiting=finding.observation.waiting,
         recent_change_count=finding.recent_changes,
-        advice=advice_to_proto(advice_for(finding.kind, finding.instance)),
+        advice=advice_to_proto(advice_for(finding.kind, finding)),
     )
 
 

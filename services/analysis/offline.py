@@ -307,7 +307,7 @@ def _as_json(finding: Finding) -> str:
         "instance_type": finding.instance_type.value,
         "recovery": recovery.name if recovery is not None else "",
         "registered": finding.kind.consequence.registered,
-        "way_out": advice_for(finding.kind, finding.instance).text,
+        "way_out": advice_for(finding.kind, finding).text,
         "emergencies": [action.name for action in finding.kind.consequence.emergency],
         "downtimed": finding.downtimed,
         "replicas_downtimed": finding.replicas_downtimed,

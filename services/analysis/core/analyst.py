@@ -513,6 +513,7 @@ class Analyst:
             evidence_time=evidence_time,
             severity=min(PROBLEMS[kind].severity, Severity.WARNING if seen.replaced else Severity.CRITICAL),
             replaced=seen.replaced,
+            may_still_run=seen.may_still_run,
             recent_changes=recent,
             observation=self._observe(instance.key, kind, detect_time, now),
         )

@@ -158,7 +158,7 @@ def _is_receiving(replica: Instance) -> bool:
 
 
 def _comparable(view: ClusterView) -> Iterator[Instance]:
-    """Yield the servers that respond, except a primary whose co-primary does not: that gap is one of the co-primary."""
+    """Yield the servers that respond. If one of a pair is down, the gap is reported for it, and not for the primary."""
     for server in view.in_order():
         partners = [view.at(source) for source in server.sources] if server.co_primary else []
         is_alone = bool(partners) and all(partner and not partner.reading.last_check_valid for partner in partners)
@@ -326,7 +326,7 @@ def _contradicted(finding: Reported) -> Claim | None:
 def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
     how = "" if finding.kind in _NEVER_ACCEPTED else accepted.get(finding.instance, "")
     if isinstance(finding, Finding):
-        text, advice, channel = finding.description, advice_for(finding.kind, finding.instance), ""
+        text, advice, channel = finding.description, advice_for(finding.kind, finding), ""
         about_replicas = PROBLEMS[finding.kind].contradicts is Claim.REPLICATING
         if about_replicas and finding.replicas and all(key in accepted for key in finding.replicas):
             how = how or accepted[finding.replicas[0]]

@@ -1,4 +1,4 @@
-"""Describes findings in sentences, says what resolves those without a recovery, and sorts them for lists."""
+"""Describes findings in sentences, names what resolves those without a recovery, and sorts them for lists."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severi
 from services.analysis.core.model import Finding, Reported
 from services.shared.advice.advice import NO_ADVICE, Advice, FreeDisk, StartServer, WaitUntil, by_hand
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import WaitCause
 
@@ -175,7 +174,7 @@ _RECONNECTED: Final = (
 )
 _ANY_REPLICA: Final = by_hand("start one of its replicas, because no decision is possible without one") | _CUT_OFF
 _REPLICATION: Final = by_hand("repair each replica")
-_REPLICAS: Final = by_hand("start its replicas or add new ones")
+_REPLICAS: Final = by_hand("start its replicas, or check their hosts and the network to them", "add new ones")
 _SOURCE: Final = by_hand("start its source if it is down, else check the replication account and the network")
 _ADVICE: Final[Mapping[FindingKind, Advice]] = {
     _K.NO_PROBLEM: by_hand("resolve the structure warnings by hand"),
@@ -202,17 +201,18 @@ _ADVICE: Final[Mapping[FindingKind, Advice]] = {
 }
 
 
-def advice_for(kind: FindingKind, instance: InstanceKey) -> Advice:
+def advice_for(kind: FindingKind, subject: Finding | InstanceFacts) -> Advice:
     """Return the work by hand that resolves a finding; none if a recovery does."""
+    start = StartServer(subject.instance, may_run=subject.may_still_run)
     match kind:
         case FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
-            return Advice.of(StartServer(instance))
+            return Advice.of(start)
         case FindingKind.PRIMARY_CANNOT_COMMIT:
             replaced = WaitUntil("the stall timeout has ended: a primary with a working replica is then replaced")
-            return Advice.of(FreeDisk(instance)) | Advice.of(replaced)
+            return Advice.of(FreeDisk(subject.instance)) | Advice.of(replaced)
         case FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA:
             moved = WaitUntil("its replica reports that it cannot connect: it is then re-pointed")
-            return Advice.of(moved) | Advice.of(StartServer(instance))
+            return Advice.of(moved) | Advice.of(start)
         case _:
             return _ADVICE.get(kind, NO_ADVICE)
 

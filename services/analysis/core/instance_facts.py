@@ -83,6 +83,7 @@ class InstanceFacts:
         answers: Its last probe succeeded, regardless of its age, and no probe has been hanging for too long.
         read_before: At least one probe succeeded; otherwise its role is a guess.
         partial: The last finished probe failed after it had read some values.
+        may_still_run: It does not respond, but its host has not refused the connection either.
         cannot_reach_source: Its last report, regardless of age, shows a running SQL thread and an IO thread that cannot
             connect.
         silent: Replicas that report running threads but no longer receive anything, or whose report is disproved. They
@@ -106,6 +107,7 @@ class InstanceFacts:
     sources: tuple[InstanceKey, ...] = ()
     read_before: bool = True
     partial: bool = False
+    may_still_run: bool = False
     error: str = ""
     cannot_reach_source: bool = False
     read_only: bool | None = None
@@ -200,6 +202,7 @@ def circumstances_of(
         answers=answers,
         read_before=subject.reading.last_seen_time is not None,
         partial=subject.reading.partial_success,
+        may_still_run=subject.reading.may_still_run,
         error=subject.reading.error,
         cannot_reach_source=cannot_reach_source(subject),
         read_only=subject.read_only,

@@ -117,6 +117,7 @@ class Finding:
         primary: It has no source and is not a secondary of a replication group, regardless of `instance_type`.
         cluster_primary: The instance is the primary that its cluster is named after.
         replaced: Another server was promoted in place of the instance; only its replicas still need a recovery.
+        may_still_run: It does not respond, but its host has not refused the connection either.
     """
 
     instance: InstanceKey
@@ -140,6 +141,7 @@ class Finding:
     evidence_time: datetime | None = None
     severity: Severity = Severity.WARNING
     replaced: bool = False
+    may_still_run: bool = False
     recent_changes: int = 0
     observation: Observation = field(default_factory=Observation)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -25,10 +24,7 @@ from services.shared.topology.server import Flavor, GroupMemberRole
 
 # Errors of a login that only a running server can cause.
 _REJECTIONS: Final = ACCOUNT_ERRORS | TOO_MANY_CONNECTIONS
-# The number takes precedence over the text, because texts are translated and reworded; without a number, the text is
-# enough.
 CONNECTION_ERRORS: Final = _REJECTIONS | NETWORK_ERRORS
-_CONNECTION_ERROR_TEXT: Final = re.compile(r"error .*connecting to (master|source)", re.IGNORECASE | re.DOTALL)
 
 # Tolerance for a late heartbeat: scheduling delays of the replica, and the time between two probes.
 HEARTBEAT_MARGIN: Final = timedelta(milliseconds=500)
@@ -38,7 +34,9 @@ def fails_to_connect(channel: ReplicationChannel) -> bool:
     """Return whether the server reports a running SQL thread and an IO thread that cannot connect to its source."""
     if channel.sql_state is not ThreadState.ON or channel.io_state is ThreadState.ON:
         return False
-    return channel.io_errno in CONNECTION_ERRORS or _CONNECTION_ERROR_TEXT.search(channel.io_error) is not None
+    # A source can end a login with any error. A thread that keeps trying has the one of its last attempt.
+    is_retrying = channel.io_state is ThreadState.CONNECTING and channel.io_errno != 0
+    return is_retrying or channel.io_errno in CONNECTION_ERRORS
 
 
 def is_rejected(channel: ReplicationChannel) -> bool:
@@ -160,7 +158,7 @@ def view_replica(
         and memory is not None
         and all(_is_silent(replica, channel, memory) for channel in replicating),
         failing_to_connect=failing,
-        unanswered=failing and not any(channel.io_errno in _REJECTIONS for channel in channels),
+        unanswered=failing and all(channel.io_errno in NETWORK_ERRORS for channel in channels if channel.io_errno),
         rejected=valid and any(map(is_rejected, channels)),
         lagging=any(lag > lag_limit for lag in lags if lag is not None),
         delayed=any(channel.sql_delay > _NO_DELAY for channel in channels),

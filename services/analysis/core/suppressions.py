@@ -62,7 +62,7 @@ def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
             if recovery
             else "primacy does not repair this by itself"
         )
-        yield _suppression("recovery", reason, advice_for(kind, facts.instance))
+        yield _suppression("recovery", reason, advice_for(kind, facts))
     if not facts.read_before:
         advice = Advice.of(WaitUntil("a probe succeeds")) | by_hand("recover it by hand")
         yield _suppression("never_read", "it was never read: its role is not known", advice)

@@ -290,7 +290,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             stream.wake()
 
     def notice(self) -> None:
-        """Tell the agents of a cluster at once of a new primary or a drain: its virtual IP waits for that."""
+        """Send a new primary or a drain to the agents of a cluster at once: its virtual IP waits for that."""
         state = self._node().state
         if state.publications == self._publications or not self._hosts:
             return

@@ -44,6 +44,7 @@ def thread_errors(channel: ReplicationChannel | None) -> str:
         return "the channel no longer exists"
     errors = [f"{errno} {text}" for errno, text in
               ((channel.io_errno, channel.io_error), (channel.sql_errno, channel.sql_error)) if errno]  # fmt: skip
+    # MySQL has no number of its own for a missing account. The text only adds a hint, so a reworded one is harmless.
     if channel.io_errno == _FATAL and "username" in channel.io_error:
         errors.append(
             "the replica has no stored replication account, and recovery has none configured: "

@@ -261,7 +261,8 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
         if not (unchecked_ids := set(cluster_ids).difference(report.checked_cluster_ids)):
             continue
         evidence = f"{report.node} has not checked recovery's account in this cluster yet"
-        advice = Advice.of(WaitUntil("it has")) | by_hand("check that it knows the cluster").when("this lasts")
+        advice = Advice.of(WaitUntil(f"{report.node} has checked the account"))
+        advice |= by_hand("check that it knows the cluster").when("this lasts")
         unchecked = not_ready("login-unchecked", evidence, advice, unknown=True)
         problems |= dict.fromkeys(unchecked_ids, unchecked)
     for report in reversed(reports):

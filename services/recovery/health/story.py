@@ -67,7 +67,7 @@ _ORDER: Final = (
     Condition.TYPE_DURABLE,
     Condition.TYPE_FAILOVER_READY,
 )
-"""Of equally severe problems, the one that matters more to applications is told first."""
+"""Of equally severe problems, the one that matters more to applications comes first."""
 _WAIT: Final = by_hand("wait a few seconds, because this has just begun and may end by itself")
 
 
@@ -227,7 +227,7 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
 
     leading = _evidence(cause)
     if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
-        sentence = Sentence.PRIMARY_SILENT if primary.reading.has_timed_out else Sentence.PRIMARY_DOWN
+        sentence = Sentence.PRIMARY_SILENT if primary.reading.may_still_run else Sentence.PRIMARY_DOWN
         leading = _Problem([sentence(server=facts.name_and_site(primary))], cause)
     already_named = (health.primary, cause.instance)
     endpoints = (str(server.key) for server in facts.cluster.servers)
@@ -354,7 +354,7 @@ def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
 def _down_sentence(endpoints: Sequence[str], facts: ClusterFacts) -> str:
     servers = list(filter(None, map(facts.down, endpoints)))
     names = list(dict.fromkeys(map(facts.name_and_site, servers)))
-    if any(server.reading.has_timed_out for server in servers):
+    if any(server.reading.may_still_run for server in servers):
         return (Sentence.SERVERS_SILENT if len(names) > 1 else Sentence.SERVER_SILENT)(servers=names_text(names))
     return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=names_text(names))
 
@@ -427,7 +427,7 @@ def _failed_attempt(wait: BlockedFinding, facts: ClusterFacts) -> list[str]:
 
 
 def _running(facts: ClusterFacts) -> Iterator[_Problem]:
-    """Yield the open recovery. Once it has published a new primary, it is told by that server."""
+    """Yield the open recovery. Once it has published a new primary, the sentence names that server."""
     running, record = facts.running, facts.cluster.record
     if running is None:
         return

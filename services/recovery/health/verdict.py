@@ -24,7 +24,7 @@ _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 _MOST_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
-_FIRST_REPORT: Final = Advice.of(WaitUntil("it has")) | by_hand("see the log of analysis").when("this lasts")
+_FIRST_REPORT: Final = Advice.of(WaitUntil("analysis has reported")) | by_hand("see its log").when("this lasts")
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
     Condition.TYPE_WRITABLE,

@@ -55,7 +55,7 @@ class StartServer:
     @classmethod
     def of(cls, server: Instance, *, with_data: bool = False) -> StartServer:
         """Return the step that fits the failure of the last probe of a server."""
-        return cls(server.key, with_data, server.reading.has_timed_out)
+        return cls(server.key, with_data, server.reading.may_still_run)
 
     @property
     def text(self) -> str:

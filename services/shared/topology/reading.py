@@ -29,6 +29,7 @@ class FailureKind(enum.Enum):
 
 NO_RESPONSE: Final = (FailureKind.TIMEOUT, FailureKind.UNREACHABLE, FailureKind.LOST, FailureKind.NAME_NOT_RESOLVED)
 """Failures in which the server has returned nothing, so that it may be down."""
+_NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +65,7 @@ class Reading(Value, frozen=True):
     slow: bool = False
     gaps: tuple[ReadingGap, ...] = ()
     outdated: bool = False
-    """It is not valid because it is old, and nothing says that the server fails: its next probe is late."""
+    """It is not valid because it is old, and nothing shows that the server fails: its next probe is late."""
     first_missed_time: datetime | None = None
     shutting_down: bool = False
 
@@ -76,9 +77,10 @@ class Reading(Value, frozen=True):
         return attempted is None or attempted - seen <= window
 
     @property
-    def has_timed_out(self) -> bool:
-        """Whether the last probe got neither a response nor a refusal, so that the process may still exist."""
-        return self.has_failed and self.failure_kind is FailureKind.TIMEOUT
+    def may_still_run(self) -> bool:
+        """Whether a probe hangs, has timed out or has found no route to the host, so that the process may exist."""
+        has_no_route = self.failure_kind is FailureKind.UNREACHABLE and self.error_number in _NO_ROUTE
+        return self.has_failed and (self.succeeded or self.failure_kind is FailureKind.TIMEOUT or has_no_route)
 
     @property
     def has_failed(self) -> bool:

@@ -40,23 +40,16 @@ def test_connection_error_number_counts_as_failing_whatever_the_text(errno: int)
     assert instance_facts(a_primary(), [replica]).counts.failing_to_connect == 1
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        pytest.param("error connecting to master 'repl@db0:3306' - retry-time: 60", id="old-words"),
-        pytest.param("Error reconnecting to source 'repl@db0:3306'. This was attempt 1/86400", id="new-words"),
-        pytest.param("ERROR 2003\nwhile CONNECTING TO SOURCE", id="case-and-lines"),
-    ],
-)
-def test_connection_error_text_alone_counts_as_failing(text: str) -> None:
-    replica = with_channel(a_replica(1, State.FAILING), io_errno=0, io_error=text)
+@pytest.mark.parametrize("errno", [1043, 1053, 3032])
+def test_any_error_of_a_thread_that_keeps_trying_counts_as_failing(errno: int) -> None:
+    replica = with_channel(a_replica(1, State.FAILING), io_errno=errno, io_error="Verbindungsfehler")
     assert instance_facts(a_primary(), [replica]).counts.failing_to_connect == 1
 
 
 @pytest.mark.parametrize(
     "changes",
     [
-        pytest.param({"io_errno": 1236, "io_error": "Got fatal error 1236 from source"}, id="another-error"),
+        pytest.param({"io_errno": 1236, "io_state": ThreadState.OFF}, id="another-error"),
         pytest.param({"io_errno": 0, "io_error": ""}, id="no-error"),
         pytest.param({"sql_state": ThreadState.OFF}, id="applier-stopped"),
         pytest.param({"sql_state": ThreadState.UNKNOWN}, id="applier-unknown"),

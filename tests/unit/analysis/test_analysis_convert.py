@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
 from datetime import timedelta
 
@@ -25,13 +26,14 @@ from services.analysis.core.model import (
     kind_to_proto,
 )
 from services.analysis.core.replica import InstanceType
-from services.shared.advice.advice import NO_ADVICE, by_hand
-from services.shared.advice.convert import advice_to_proto
+from services.shared.advice.advice import NO_ADVICE, StartServer, by_hand
+from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_from_proto, snapshot_to_proto
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind, Reading
 from services.shared.topology.server import SemiSync
 from tests.unit.analysis.builders import (
     CLUSTER,
@@ -42,6 +44,7 @@ from tests.unit.analysis.builders import (
     a_replica,
     a_topology,
     at,
+    failed_reading,
     good_reading,
     instance_facts,
 )
@@ -98,7 +101,38 @@ def test_every_kind_has_its_message_value_and_the_name_users_know() -> None:
 
 @pytest.mark.parametrize("kind", [kind for kind in FindingKind if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
 def test_out_of_every_finding_leads_a_recovery_or_something_that_is_told(kind: FindingKind) -> None:
-    assert bool(advice_for(kind, InstanceKey("db0", 3306))) != kind.actionable
+    assert bool(advice_for(kind, instance_facts(a_primary(), []))) != kind.actionable
+
+
+TIMED_OUT = replace(failed_reading(), failure_kind=FailureKind.TIMEOUT)
+CLOSED_PORT = replace(failed_reading(), failure_kind=FailureKind.UNREACHABLE, error_number=errno.ECONNREFUSED)
+
+
+@pytest.mark.parametrize(
+    ("reading", "may_run"),
+    [
+        pytest.param(CLOSED_PORT, False, id="refused"),
+        pytest.param(replace(CLOSED_PORT, error_number=errno.EHOSTUNREACH), True, id="no route"),
+        pytest.param(TIMED_OUT, True, id="timed out"),
+        pytest.param(
+            replace(good_reading(), last_attempted_check_time=at(9), last_check_valid=False), True, id="hangs"
+        ),
+    ],
+)
+@pytest.mark.parametrize(
+    "kind", [FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS, FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA]
+)
+def test_start_of_mysqld_is_advised_only_if_it_has_ended(kind: FindingKind, reading: Reading, may_run: bool) -> None:
+    intermediate = replace(a_replica(1), reading=reading)
+    chain = a_primary(), intermediate, a_replica(2, State.STOPPED, source=intermediate.key)
+    servers = [replace(a_primary(), reading=reading)] if kind is FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS else chain
+    analyst = Analyst(AnalysisLimits())
+    analyst.take(a_topology(*servers), at(60))
+
+    (finding,) = (finding for finding in analyst.findings() if finding.kind is kind)
+
+    advice = advice_from_proto(convert.reported_to_proto(finding, at(60)).advice)
+    assert advice.options[-1].steps == (StartServer(finding.instance, may_run=may_run),)
 
 
 @pytest.mark.parametrize("kind", FindingKind)

@@ -49,7 +49,7 @@ def test_claim_counts_as_long_as_the_primary_may_be_alive(
     assert verdict(primary, replicas) is K.UNREACHABLE_PRIMARY
 
 
-@pytest.mark.parametrize("answer", [1040, 1045, 1129, 1130, 1203])
+@pytest.mark.parametrize("answer", [1040, 1045, 1129, 1130, 1203, 3032])
 def test_error_that_the_primary_itself_returned_to_a_replica_disproves_no_claim(answer: int) -> None:
     """A firewall may refuse this node, and a replica may have a wrong password: the primary is alive."""
     rejected = with_channel(a_replica(1, State.FAILING, seconds=60), io_errno=answer)

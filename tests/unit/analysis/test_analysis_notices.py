@@ -424,6 +424,20 @@ def test_a_replica_that_still_follows_a_replaced_primary_is_reported() -> None:
     assert "not from the new primary" in left.seen
 
 
+def test_new_primary_of_a_pair_is_not_reported_for_its_channel_from_the_dead_one() -> None:
+    gone = replace(FORMER, reading=failed_reading(), role=Role.DEPOSED, channels=R1.channels, co_primary=True)
+    promoted = replace(P, channels=a_replica(1, State.FAILING, source=gone.key).channels, co_primary=True)
+    reported = found(promoted, gone, R2)
+    assert A.REPLICA_NOT_RECEIVING not in reported
+    assert reported[A.SERVER_DOWN] == ["db9"]
+
+
+def test_read_only_primary_of_a_pair_is_reported_as_read_only() -> None:
+    servers = replace(CO_PRIMARY, read_only=True, role=Role.PRIMARY), PAIR
+    (notice,) = (notice for notice in notices(*servers) if notice.kind is A.NO_WRITABLE_PRIMARY)
+    assert notice.seen == "the primary db0:3306 is read-only, and is configured as a replica of db1:3306"
+
+
 @pytest.mark.parametrize("io_state", [ThreadState.OFF, ThreadState.CONNECTING])
 def test_remedy_for_a_refused_login_begins_with_the_password(io_state: ThreadState) -> None:
     (notice,) = notices(P, with_channel(R1, io_state=io_state, io_errno=1045, io_error="Access denied"), R2)

@@ -18,12 +18,15 @@ from lab.nodes.registry_items import policy_item
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import EffectKind, ServerEffect
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState, Plan
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, step_on
 from services.recovery.core.procedures.reconcile import option_file_lines
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
 from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.operations import (
     Operations,
@@ -49,6 +52,7 @@ from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica
 from services.shared.topology.server import SemiSync, ServerSettings
 from services.shared.topology.snapshot import TopologySnapshot
+from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import (
@@ -228,6 +232,21 @@ def test_next_leader_starts_an_import_that_was_stopped_to_end_its_acknowledgemen
     interrupted = step_on(server, StepKind.UPSTREAM, RESTART, state=StepState.UNKNOWN)
     plan = plan_upstreams(replace(situation_in(importing(), snapshot(server)), steps=(interrupted,)))
     assert [step.operations for step in plan.steps] == [RESTART[-1:]]
+
+
+def test_import_is_started_again_after_its_restart_has_failed() -> None:
+    sent: list[Operations] = []
+
+    class Failing(FakeFleet):
+        def execute(self, command: Command) -> StepResult:
+            sent.append(command.step.operations)
+            return StepResult(command.step.number, StepState.FAILED if len(sent) == 1 else StepState.DONE)
+
+    fleet = Failing(primary(reading=READ, semi_sync=ON, upstreams=(IMPORT,)))
+    recovery = Recovery("r-1", RecoveryKind.UPSTREAM, CLUSTER, P, start_time=NOW, fencing_token=7)
+    machine = RecoveryMachine(recovery, cluster=importing())
+    drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet)
+    assert (sent, machine.recovery.state) == ([RESTART, RESTART[-1:]], RecoveryState.FAILED)
 
 
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER])

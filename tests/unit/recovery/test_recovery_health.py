@@ -107,6 +107,14 @@ async def test_policy_that_would_refuse_shows_at_once(semi_sync: SemiSync, polic
     assert scene.ready.reason == reason
 
 
+async def test_advice_starts_no_replica_while_all_of_them_run() -> None:
+    scene = Scene(replace(SEMI_SYNC, clients=5))
+    scene.node.apply_registry(policy_item(FLEET, loss_rule=LossRule.LOSSLESS))
+    await scene.verdict()
+    assert scene.ready.reason == "failover-refused"
+    assert "check that each one is monitored" in str(scene.ready.advice)
+
+
 @pytest.mark.parametrize("has_account", [True, False])
 async def test_primary_that_could_not_rejoin_is_noted_without_an_alarm(has_account: bool) -> None:
     scene = Scene()

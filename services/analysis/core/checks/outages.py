@@ -144,7 +144,8 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
     if first.sources and (first.role is Role.PRIMARY or not all(view.sources.values())):
-        return f"the primary {first.key} is configured as a replica of {first.sources[0]}", NO_ADVICE
+        state = "is read-only, and is" if first.read_only else "is"
+        return f"the primary {first.key} {state} configured as a replica of {first.sources[0]}", NO_ADVICE
     if first.sources:
         return f"every server of the cluster is a replica, also {first.key}", NO_ADVICE
     if first.setback is not None:
@@ -376,9 +377,10 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
         if channel.io_state is ThreadState.ON or _error(channel)[0]:
             continue
         if source is not None and source.reading.has_failed:
-            if source.role not in REPLACED or view.recorded_primary is None:
+            primary = view.recorded_primary  # After the failover of a pair, it keeps its channel from the other one.
+            if source.role not in REPLACED or primary is None or primary.key == replica.key:
                 continue  # The problem is its source, which has its own notice.
-            description = f"it still replicates from {source.key}, not from the new primary {view.recorded_primary.key}"
+            description = f"it still replicates from {source.key}, not from the new primary {primary.key}"
         elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
             description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
             advice = by_hand(f"store the current password in its channel, or correct the account on {channel.source}")

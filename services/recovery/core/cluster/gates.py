@@ -105,7 +105,7 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
         return Closed(
             BlockerKind.NOT_ACTIONABLE,
             superseded,
-            by_hand("repair that server; replicas that still replicate from it must be re-pointed"),
+            by_hand(f"bring {finding.instance} back, or re-point the replicas that still depend on it"),
         )
     is_unconfirmed = finding.kind.startswith("UNREACHABLE_")
     code = code_for(finding.orchestrator_code)

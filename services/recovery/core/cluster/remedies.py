@@ -315,7 +315,9 @@ def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
     if not _why_loss_refused(plan):
         return _of_no_candidate(situation.failed)
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
-        return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
+        if any(server.reading.has_failed for server in situation.servers):
+            return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
+        return by_hand("wait a few seconds if a replica has just started; else check that each one is monitored")
     return by_hand("set a strict durability, or relax the loss rule")
 
 

@@ -189,9 +189,9 @@ def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync,
 def imports_asynchronously(cluster: Cluster) -> bool:
     """Return whether the replica side must be off on the primary of a cluster, because it imports.
 
-    That setting applies to all channels of a server, so an import would acknowledge commits of its source, whose
-    failover cannot use them. It is left alone on a co-primary, whose channel from the other one may need it, and where
-    an operator has given primacy neither an upstream nor a durability.
+    That setting applies to all channels of a server, so an import would acknowledge commits of its source, which
+    cannot fail over to it. It is left alone on a co-primary, as the channel from its partner may need it, and where an
+    operator has given primacy neither an upstream nor a durability.
     """
     states = {upstream.state for upstream in cluster.upstreams} - {UpstreamState.REMOVED}
     is_managed = UpstreamState.ACCEPTED in states or cluster.policy.durability is not None
