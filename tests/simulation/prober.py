@@ -15,6 +15,7 @@ from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, P
 from services.discovery.core.observe import observe, server_uuid
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.schedule import LONG_S, Slot
+from services.discovery.core.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.statements import further_statements, statements_for
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.mysql.replication_status import ContactTimes
@@ -110,6 +111,7 @@ class _Reader:
         self._contacts = ContactTimes()
         self._writes = ReadOnlyWrites()
         self._commits = CommitProgress()
+        self._semi_sync_waits = SemiSyncWaits()
 
     def read(self, server: Server, depth: ProbeDepth, is_fresh: bool) -> Instance:
         release, now = server.release, server.world.time_of(server.world.now_s)
@@ -135,6 +137,7 @@ class _Reader:
         has_advanced = self._writes.select_events(seen)
         events = rows.log_events(server, last.binlog_position) if has_advanced and last.binlog_position else ()
         seen = self._writes.observe(seen, events, now)
+        seen = self._semi_sync_waits.observe(seen, results.status or (), now)
         cause = rows.wait_cause(server) if self._commits.stands_still else None
         self._last = self._commits.observe(last, seen, cause, rows.disk_activity(server), results.status or (), now)
         return self._last

@@ -78,6 +78,7 @@ _OWN_DERIVED: Final = (
 )
 """Fields that no server reports: they are derived from all servers or come from consensus."""
 _READING_RENEWED: Final = ("last_attempted_check_time", "last_checked_time", "last_seen_time", "latency", "age")
+_SEMI_SYNC_RENEWED: Final = ("read_time", "wait_start_time")
 
 _NO_LAG: Final = timedelta(seconds=1)
 """Servers report lag in whole seconds, so an up-to-date replica occasionally reports one."""
@@ -92,10 +93,10 @@ _instance_shown = _all_but(Instance, *_OWN_RENEWED, *_OWN_DERIVED, *_POSITIONS)
 _channel_shown = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_POSITIONS, "query_lag")
 _instance_positions = attrgetter(*(name for name in _POSITIONS if name != "channels"))
 _channel_positions = attrgetter(*_CHANNEL_POSITIONS)
-_semi_sync_shown = _all_but(SemiSync, "read_time", "priority")
+_semi_sync_shown = _all_but(SemiSync, *_SEMI_SYNC_RENEWED, "priority")
 _reading_kept = _all_but(Reading, *_READING_RENEWED)
 _reading_essence = attrgetter("last_check_valid", "partial_success", "error_number", "failure_kind", "slow", "outdated")
-_semi_sync_kept = _all_but(SemiSync, "read_time")
+_semi_sync_kept = _all_but(SemiSync, *_SEMI_SYNC_RENEWED)
 
 
 def is_urgent(old: Instance | None, new: Instance) -> bool:

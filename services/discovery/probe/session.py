@@ -16,6 +16,7 @@ from services.discovery.core.log_order import select_first_events, with_state_be
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
+from services.discovery.core.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.setbacks import (
     gtids_at_start,
     needs_log_sizes,
@@ -133,6 +134,8 @@ class Session:
         self._signs = ContactTimes()
         self._writes = ReadOnlyWrites()
         self._commits = CommitProgress()
+        self._semi_sync_waits = SemiSyncWaits()
+        self._begin_time = clock.utc_now()
         self._connection_id = 0
         self._has_reported_shutdown = False
         self._hanging: list[int] = []  # Sessions of earlier probes that may still run on the server.
@@ -146,6 +149,7 @@ class Session:
     def begin(self) -> None:
         """Announce a reading: `abort` applies to it from now on, even if its thread starts later."""
         self._aborted = False
+        self._begin_time = self._clock.utc_now()
 
     def ask(self, depth: ProbeDepth) -> bool:
         """Send the queries of a reading without waiting; False if only `read`, which blocks, can do it.
@@ -289,6 +293,7 @@ class Session:
         seen = with_state_before_writes(self._last, seen, first_events)
         seen = self._writes.observe(seen, events, now)
         seen = self._commits.observe(self._last, seen, cause, activity, rows.get("status", ()), now)
+        seen = self._semi_sync_waits.observe(seen, rows.get("status", ()), self._begin_time)
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         size = sum([len(result.raw) for result in rows.values()])
         if size > _MAX_BYTES // 4 and size - _size_of_sets(seen) > _MAX_BYTES // 4:

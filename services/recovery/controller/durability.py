@@ -123,7 +123,7 @@ class DurabilityKeeper:
             (
                 (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
                 (server.data_center, server.downtime, is_disturbed(situation, server)),
-                altered(server.semi_sync, read_time=None, unacknowledged_count=None),
+                altered(server.semi_sync, read_time=None, wait_start_time=None, unacknowledged_count=None),
             )
             for server in situation.servers
         ]

@@ -8,7 +8,7 @@ from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
-from services.shared.topology.server import MariadbGtidState
+from services.shared.topology.server import MariadbGtidState, SemiSync
 from services.shared.topology.value import Value, altered
 
 
@@ -62,6 +62,7 @@ class ReadingUpdate(Value, frozen=True):
     channels: tuple[ChannelUpdate, ...] = ()
     positions: Positions | None = None
     outdated: bool = False
+    wait_start_time: datetime | None = None
 
 
 def with_age(instance: Instance, *, outdated: bool) -> Instance:
@@ -83,22 +84,30 @@ def renewed(instance: Instance, update: ReadingUpdate) -> Instance:
         age=update.age,
         latency=update.latency,
     )
-    return _with_values(instance, reading, update.semi_sync_read_time, update, update.positions or instance)
+    semi_sync = _with_times(instance.semi_sync, update.semi_sync_read_time, update.wait_start_time)
+    return _with_values(instance, reading, semi_sync, update, update.positions or instance)
 
 
 def with_reading_of(known: Instance, newer: Instance, reading: Reading) -> Instance:
     """Return a known instance with the times and positions of a newer reading, which has no other differences."""
-    return _with_values(known, reading, newer.semi_sync.read_time, newer, newer)
+    semi_sync = _with_times(known.semi_sync, newer.semi_sync.read_time, newer.semi_sync.wait_start_time)
+    return _with_values(known, reading, semi_sync, newer, newer)
+
+
+def _with_times(known: SemiSync, read_time: datetime | None, wait_start_time: datetime | None) -> SemiSync:
+    if known.read_time == read_time and known.wait_start_time == wait_start_time:
+        return known
+    return altered(known, read_time=read_time, wait_start_time=wait_start_time)
 
 
 def _with_values(
     known: Instance,
     reading: Reading,
-    semi_sync_time: datetime | None,
+    semi_sync: SemiSync,
     times: ReadingUpdate | Instance,
     positions: Positions | Instance,
 ) -> Instance:
-    semi_sync, channels = known.semi_sync, known.channels
+    channels = known.channels
     channel_times = times.channels if len(times.channels) == len(channels) else channels
     channel_positions = positions.channels if len(positions.channels) == len(channels) else channels
     return altered(
@@ -107,7 +116,7 @@ def _with_values(
         uptime=times.uptime,
         gtid_read_time=times.gtid_read_time,
         binlog_position_time=times.binlog_position_time,
-        semi_sync=semi_sync if semi_sync.read_time == semi_sync_time else altered(semi_sync, read_time=semi_sync_time),
+        semi_sync=semi_sync,
         executed_gtid_set=positions.executed_gtid_set,
         binlog_gtid_position=positions.binlog_gtid_position,
         binlog_position=positions.binlog_position,
@@ -182,4 +191,5 @@ def reading_update_of(instance: Instance, *, moved: bool = False) -> ReadingUpda
         ),
         positions=positions_of(instance) if moved else None,
         outdated=instance.reading.outdated,
+        wait_start_time=instance.semi_sync.wait_start_time,
     )

@@ -36,6 +36,8 @@ class SemiSync(Value, frozen=True):
     unacknowledged_count: int | None = None
     waits_without_replicas: bool | None = None
     """False: commits are acknowledged at once when too few replicas are connected, whatever the timeout is."""
+    wait_start_time: datetime | None = None
+    """No commit that waited at this reading, or waits later, began to wait before this time."""
 
     @property
     def acknowledgement_count(self) -> int | None:

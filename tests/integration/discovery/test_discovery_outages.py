@@ -3,7 +3,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from contextlib import closing
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import pymysql
 import pytest
@@ -220,3 +220,38 @@ async def test_replica_that_was_promoted_unseen_is_read_although_a_probe_hangs_b
         promoted = await read()
         assert isinstance(promoted, Instance), promoted
         assert (promoted.read_only, promoted.channels) == (False, ())
+
+
+@pytest.mark.parametrize(
+    ("flavor", "side"),
+    [
+        pytest.param(Flavor.MYSQL, "source", marks=pytest.mark.mysql, id="mysql"),
+        pytest.param(Flavor.MARIADB, "master", marks=pytest.mark.mariadb, id="mariadb"),
+    ],
+)
+async def test_start_of_waits_stays_before_a_commit_that_waits(lab: Lab, flavor: Flavor, side: str) -> None:
+    server, replica = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
+    account, clock = server.credentials.reader, SteadyClock()
+    settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=30))
+    with closing(Session(InstanceKey.parse(server.endpoint), settings, clock, Columns())) as session:
+
+        async def wait_start_time() -> datetime:
+            session.begin()
+            instance = (await asyncio.to_thread(session.read, ProbeDepth.ROUTINE)).outcome
+            assert isinstance(instance, Instance), instance
+            assert instance.semi_sync.wait_start_time is not None, instance.semi_sync
+            return instance.semi_sync.wait_start_time
+
+        async def waits() -> bool:
+            return await server.status(f"Rpl_semi_sync_{side}_wait_sessions") == "1"
+
+        await server.execute(f"SET GLOBAL rpl_semi_sync_{side}_timeout = 600000")
+        await replica.execute("STOP REPLICA IO_THREAD")
+        before = await wait_start_time()
+        commit = asyncio.create_task(server.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=120))
+        await eventually(waits, within=30)
+        assert [await wait_start_time(), await wait_start_time()] == [before, before]
+
+        await replica.execute("START REPLICA IO_THREAD")
+        await commit
+        assert await wait_start_time() > before

@@ -170,7 +170,8 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
         await by_hand(world, r1, SetSemiSync(source=held != ["SELECT 1"]))
         await by_hand(world, r2)
         await by_hand(world, p)
-        world.know(p, semi_sync=replace(SEMI_SYNC, timeout=WAIT_FOREVER.timeout, read_time=utc_now()))
+        now = utc_now()
+        world.know(p, semi_sync=replace(SEMI_SYNC, timeout=WAIT_FOREVER.timeout, read_time=now, wait_start_time=now))
         world.know(r1, promotion_rule=PromotionRule.PREFER)
         recovery = new_recovery(key_of(p), 7, kind)
         with r1.connect() as session:

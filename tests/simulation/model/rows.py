@@ -247,6 +247,7 @@ def _status(server: Server) -> Rows:
             "Threads_connected": len(server.sessions),
             "Rpl_semi_sync_source_status": server.variables.source_enabled and server.semi_sync_on,
             "Rpl_semi_sync_source_clients": server.client_count,
+            "Rpl_semi_sync_source_wait_sessions": len(server.waiting_commits),
             "Rpl_semi_sync_source_yes_tx": server.acknowledged_count,
             "Rpl_semi_sync_source_no_tx": server.unacknowledged_count,
             "Rpl_semi_sync_replica_status": server.channel.acknowledges,

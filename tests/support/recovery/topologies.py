@@ -147,6 +147,7 @@ SEMI_SYNC: Final = SemiSync(
     wait_for_replica_count=1,
     clients=2,
     timeout=timedelta(seconds=10),
+    wait_start_time=SEEN,
 )
 ACKER: Final = SemiSync(replica_enabled=True, replica_status=True)
 

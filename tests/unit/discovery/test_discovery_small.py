@@ -193,7 +193,7 @@ def test_a_renewal_says_all_that_moved() -> None:
         uptime=timedelta(9),
         gtid_read_time=at(2),
         binlog_position_time=at(1),
-        semi_sync=replace(SEEN.semi_sync, read_time=at(2)),
+        semi_sync=replace(SEEN.semi_sync, read_time=at(2), wait_start_time=at(1)),
         channels=(
             replace(
                 BASE.channels[0],

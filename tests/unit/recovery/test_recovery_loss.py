@@ -17,7 +17,7 @@ from services.recovery.core.steps.fence import FenceResult
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance, PromotionRule
-from services.shared.topology.server import CommitWait, SemiSync, WaitCause
+from services.shared.topology.server import SemiSync
 from tests.support.recovery.topologies import (
     ACKER,
     NOW,
@@ -97,7 +97,8 @@ NOT_PROVEN = [
     pytest.param({"source_status": None}, {}, id="status not read"),
     pytest.param({"wait_for_replica_count": 0}, {}, id="waits for nobody"),
     pytest.param({"timeout": timedelta(milliseconds=900)}, {}, id="may have fallen back since"),
-    pytest.param({"timeout": timedelta(seconds=3)}, {}, id="a wait that no probe has seen may have timed out"),
+    pytest.param({"wait_start_time": NOW - timedelta(seconds=10)}, {}, id="an older wait may have timed out"),
+    pytest.param({"wait_start_time": None}, {}, id="commits have waited since before the first probe"),
     pytest.param({"timeout": None}, {}, id="timeout not read"),
     pytest.param({"waits_without_replicas": False}, {}, id="gives up as soon as too few replicas are connected"),
     pytest.param({"clients": None}, {}, id="clients not read"),
@@ -197,11 +198,15 @@ def test_proof_for_mariadb_may_begin_at_the_previous_reading(
     assert (stated.transaction_count or 0) == lost_count
 
 
-@pytest.mark.parametrize(("waited_s", "state"), [(2, LossState.PROVEN_NONE), (9, LossState.UNKNOWN)])
+@pytest.mark.parametrize(("waited_s", "state"), [(9, LossState.PROVEN_NONE), (10, LossState.UNKNOWN)])
 def test_timeout_counts_from_the_oldest_waiting_commit(waited_s: int, state: LossState) -> None:
-    wait = CommitWait(NOW - timedelta(seconds=waited_s), WaitCause.SEMI_SYNC)
-    failed = mariadb_primary(semi_sync=WAITED, commit_wait=wait)
+    failed = mariadb_primary(semi_sync=replace(WAITED, wait_start_time=NOW - timedelta(seconds=waited_s)))
     assert loss(failed, *(mariadb_replica(name, 100, semi_sync=ACKER) for name in "ab")).state is state
+
+
+def test_primary_that_never_falls_back_needs_no_start_of_its_waits() -> None:
+    failed = primary(semi_sync=replace(SEMI_SYNC, timeout=timedelta(hours=1), wait_start_time=None))
+    assert loss(failed, *(replica(name, semi_sync=ACKER) for name in "ab")).state is LossState.PROVEN_NONE
 
 
 RIVAL = replica("b", channels=())

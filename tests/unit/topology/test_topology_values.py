@@ -272,7 +272,7 @@ FULL = Instance(
             configured_source=InstanceKey("db-vip", 3306),
         ),
     ),
-    semi_sync=SemiSync(True, False, 1, 0, timedelta(seconds=10), False, True, 0, NOW, "AFTER_SYNC", 0, False),
+    semi_sync=SemiSync(True, False, 1, 0, timedelta(seconds=10), False, True, 0, NOW, "AFTER_SYNC", 0, False, NOW),
     reported_replicas=(InstanceKey("db2", 3306),),
     data_center="east",
     region="eu",

@@ -42,19 +42,23 @@ from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, outside_acknowledger_count
+from services.shared.registry.durability import (
+    NO_FALLBACK,
+    may_acknowledge,
+    never_falls_back,
+    outside_acknowledger_count,
+)
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, start_time, started_after
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor, WaitCause
+from services.shared.topology.server import Flavor
 
 _LONGEST: Final = timedelta(days=365)
 """Some servers accept timeouts beyond any calendar."""
-_PROBE_INTERVAL: Final = timedelta(seconds=1)
-_UNSEEN_WAIT: Final = 3 * _PROBE_INTERVAL
-"""The first probe of a wait may still show earlier commits. The second shows none, so the third reads the sessions."""
+_MERGED_READINGS: Final = timedelta(seconds=3)
+"""Discovery merges readings that differ only in positions, so there may have been probes between two of them."""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
 """MariaDB can persist neither `read_only` nor semi-sync."""
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
@@ -119,8 +123,8 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
     count = last.semi_sync.unacknowledged_count
     if count is None or count != previous.semi_sync.unacknowledged_count:
         return None
-    seen_time, earlier_time = last.reading.last_seen_time, previous.reading.last_seen_time
-    if seen_time is None or earlier_time is None or _timeout_start(last, seen_time) - earlier_time > _PROBE_INTERVAL:
+    wait_start, earlier_time = _timeout_start(last), previous.reading.last_seen_time
+    if wait_start is None or earlier_time is None or wait_start - earlier_time > _MERGED_READINGS:
         return None  # A probe would have seen those commits wait, so they have completed.
     reading = replace(last.reading, last_seen_time=earlier_time)
     earlier = replace(last, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading)
@@ -202,7 +206,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     last, seen_time, timeout = executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
     if objection := _why_not_semi_sync(primary, now):
         return unknown, objection
-    if last is None or primary.flavor is None or seen_time is None or timeout is None:
+    wait_start = _timeout_start(primary)
+    if last is None or primary.flavor is None or seen_time is None or timeout is None or wait_start is None:
         return unknown, "the executed GTID set of the failed primary was never read"
     fence_times = (step.end_time for step in situation.steps_on(primary, StepKind.FENCE) if may_have_ended_wait(step))
     if any(time and time >= seen_time for time in (situation.cluster.waits_in_doubt.get(primary.key), *fence_times)):
@@ -216,7 +221,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         verb = "is" if absent == 1 else "are"
         return unknown, f"{replicas} that may have acknowledged commits {verb} down, just restarted or unknown"
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
-    until, has_ended = _timeout_start(primary, seen_time) + min(timeout, _LONGEST), situation.primary_has_ended
+    until, has_ended = wait_start + min(timeout, _LONGEST), situation.primary_has_ended
     # The process that has ended during a fence may already have been its next one.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
@@ -355,10 +360,13 @@ def _wait_count(failed: Instance) -> int:
     return 1 if failed.flavor is Flavor.MARIADB else failed.semi_sync.wait_for_replica_count or 0
 
 
-def _timeout_start(failed: Instance, seen_time: datetime) -> datetime:
-    """Return from when the timeout of semi-sync counts: a wait may have begun before any probe could see it."""
-    wait = failed.commit_wait
-    return (wait.begin_time if wait and wait.cause is WaitCause.SEMI_SYNC else seen_time) - _UNSEEN_WAIT
+def _timeout_start(failed: Instance) -> datetime | None:
+    """Return the earliest time from which the timeout of semi-sync may count; None = not known.
+
+    A primary that never falls back needs no such evidence: its commits may have waited since before the first probe.
+    """
+    semi_sync = failed.semi_sync
+    return semi_sync.wait_start_time or (failed.reading.last_seen_time if never_falls_back(semi_sync) else None)
 
 
 def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
@@ -375,7 +383,9 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
         return "how many acknowledgements the primary waited for is not known"
     if semi_sync.waits_without_replicas is False:
         return "the primary acknowledged commits at once when too few replicas were connected (wait_no_replica = OFF)"
-    if semi_sync.timeout is None or now - _timeout_start(failed, seen) >= semi_sync.timeout:
+    if (wait_start := _timeout_start(failed)) is None:
+        return "how long the commits of the primary had waited for replicas is not known"
+    if semi_sync.timeout is None or now - wait_start >= semi_sync.timeout:
         return "since it was last seen, the primary may have fallen back to asynchronous replication at its timeout"
     return ""
 
