@@ -60,7 +60,10 @@ def checkout_of(revision: str) -> Path:
 
 
 def measured(name: str, environment: Mapping[str, str], before: str = "") -> Iterator[dict[str, object]]:
-    """Yield the lines of a benchmark, first those of the commit `before` if there is one; exit if it fails."""
+    """Yield the lines of a benchmark, first those of the commit `before` if there is one.
+
+    Exits if the benchmark of this checkout fails. That of another commit cannot be repaired, and then has no lines.
+    """
     own_before = before if name in _COMPARING else ""
     variables = {**environment, "BEFORE": own_before, "PRIMACY_LAB_CACHE": str(cache_directory())}
     for code, checkout in checkouts("" if own_before else before).items():
@@ -68,7 +71,11 @@ def measured(name: str, environment: Mapping[str, str], before: str = "") -> Ite
         command = (checkout / ".venv/bin/python", "-m", f"benchmarks.{name}")
         run = subprocess.run(command, cwd=checkout, env=variables, stdout=subprocess.PIPE, text=True, check=False)
         if run.returncode:
-            raise SystemExit(f"benchmarks.{name} failed in {checkout}")
+            failure = f"benchmarks.{name} failed in {checkout}"
+            if checkout == REPOSITORY:
+                raise SystemExit(failure)
+            progress(f"{failure}; its figures are left out")
+            continue
         for line in map(json.loads, run.stdout.splitlines()):
             yield line if own_before else line | {"code": code}
 

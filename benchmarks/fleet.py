@@ -9,7 +9,7 @@ servers in four data centres, whose positions move all the time; two clusters ar
 - `REST` seconds later (5), for `SECONDS`, the processor time of each service, and of the fleet itself, which shares
   the cores; the age of the readings; resident memory. First logins and rehearsals go on for minutes after the start;
 - the number of metric series, for Prometheus;
-- time and lines of `primacy status`, `topology` and `findings`;
+- time and lines of `primacy status`, `topology` and `status --full`;
 - `kill -9` of the other real primary: from the last write that it acknowledged to the first one that its successor did;
 - one data centre vanishes, a quarter of all servers: how long until the primaries that were there are replaced.
 

@@ -1,8 +1,8 @@
 """Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes that page: `make benchmarks`, as root.
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
-every benchmark succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages, nodes and large
-fleets are measured in turn, and `FULL=1` adds the benchmarks that take long.
+every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages,
+nodes and large fleets are measured in turn, and `FULL=1` adds the benchmarks that take long.
 """
 
 from __future__ import annotations
@@ -24,17 +24,21 @@ from docs.reference.benchmarks import PAGE, RESULTS, benchmarks_page
 _Benchmark = tuple[str, str, dict[str, str]]
 """The section of the page, the module of the benchmark, and its variables."""
 
+_FLEET_MODES: Final = "early,cost,kill"
 _QUICK: Final[tuple[_Benchmark, ...]] = (
     ("outages", "outages", {}),
     ("round_trips", "round_trips", {}),
     ("node", "node", {"SECONDS": "10"}),
     ("idle", "idle", {"SECONDS": "10"}),
-    ("fleet", "fleet", {"INSTANCES": "1000,10000", "MODE": "early,cost,kill", "SECONDS": "5"}),
+    *(("fleet", "fleet", {"INSTANCES": size, "MODE": _FLEET_MODES, "SECONDS": "5"}) for size in ("1000", "10000")),
 )
 _FULL: Final[tuple[_Benchmark, ...]] = (
     *_QUICK[:3],
     ("idle", "idle", {"SECONDS": "60"}),
-    ("fleet", "fleet", {"INSTANCES": "1000,3000,10000", "MODE": "early,cost,kill", "SECONDS": "20"}),
+    *(
+        ("fleet", "fleet", {"INSTANCES": size, "MODE": _FLEET_MODES, "SECONDS": "20"})
+        for size in ("1000", "3000", "10000")
+    ),
     ("agent", "failover", {"PROFILE": "large", "AGENT": "1"}),
     *(("paths", "failover", {"MODE": mode}) for mode in ("client", "haproxy", "forwarder", "leader")),
     ("planned", "planned", {}),

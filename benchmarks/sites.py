@@ -17,6 +17,7 @@ without agents, and `RUNS` times with them. `virtual_ip_ms` is the time from the
 a connection at the virtual IP, and `rebuilds` shows whether the old primary could simply rejoin.
 
 `MODE=blips RUNS=5` only cuts off the site of a strict primary, for 1 s and for 2 s. `TIMEOUT_S` sets the timeout.
+With `BUSY=1`, 8 endless loops per core run meanwhile.
 
 `MODE=endurance RUNS=50` injects so many random faults into a strict cluster, which no operator touches. It ends with 1
 if a write is lost, if two servers acknowledge, or if the checksums of the servers differ.
@@ -40,6 +41,7 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from benchmarks.report import percentile, progress, report, report_value, table
 from lab import Flavor
+from lab.busy import busy_machine
 from lab.eventually import eventually
 from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
 from lab.sites.application import LOCAL_PROXY
@@ -72,8 +74,10 @@ async def main() -> int:
                 is_correct &= await _endure(sites, int(os.environ.get("RUNS", "50")))
             continue
         if mode == "blips":
+            blips, is_busy = ("blip_1s", "blip_2s") * int(os.environ.get("RUNS", "5")), os.environ.get("BUSY") == "1"
             async with _installed(flavor) as sites:
-                await _run_cases(sites, {_STRICT: ("blip_1s", "blip_2s") * int(os.environ.get("RUNS", "5"))})
+                with busy_machine(2 * _PATIENCE_S * len(blips)) if is_busy else contextlib.nullcontext():
+                    await _run_cases(sites, {_STRICT: blips})
             continue
         if mode != "agent":
             async with _installed(flavor) as sites:

@@ -55,7 +55,7 @@ _FURTHER: Final = {
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
     "failover MODE=stop": "a primary that hangs, and what it acknowledges when it continues",
     "sites": "sites that are cut off, short network outages, and virtual IPs",
-    "alarms": "false alarms during backups and schema changes",
+    "alarms": "false alarms during backups and schema changes; needs sysbench",
     "consensus": "writes, elections and snapshots of the Raft group",
     "probe": "the cost of a probe",
     "analysis": "the cost of the rules",
@@ -286,7 +286,8 @@ def _idle(lines: Sequence[Line]) -> Iterable[str]:
 
 def _fleet(lines: Sequence[Line], before: str) -> Iterable[str]:
     def outage(kill: Line) -> str:
-        seconds = kill["value"]
+        if (seconds := kill["value"]) is None:
+            return "not measured"
         return f"no failover in {seconds:.0f} s" if kill["successor"] == "none" else f"{seconds * 1000:,.0f} ms"
 
     def cells(start: Line) -> tuple[str, ...]:

@@ -7,10 +7,13 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from primacy.advice.v1.advice_pb2 import Advice
 
 from lab.sites.application import Write
+
+_STARTS_RECOVERY: Final = "primacy.recovery.v1.RecoveryService/Start"
 
 
 class Violation(enum.StrEnum):
@@ -129,9 +132,13 @@ def table_differences(primary: frozenset[int], replicas: Mapping[str, frozenset[
 
 
 def remedy_commands(advice: Advice) -> list[str]:
-    """Return the commands of the recommended option; none if it needs any other work, or gives something up."""
+    """Return the commands of the recommended option; none if it needs any other work, or gives something up.
+
+    A recovery may outlast the time limit of a command, so a command that starts one does not wait for its end.
+    """
     steps = [step for option in advice.options[:1] if not option.condition for step in option.steps]
     is_plain = all(
         step.HasField("request") and not step.request.gives_up and "Export" not in step.request.method for step in steps
     )
-    return [step.request.command for step in steps] if is_plain else []
+    requests = [step.request for step in steps] if is_plain else []
+    return [request.command + " --no-wait" * request.method.startswith(_STARTS_RECOVERY) for request in requests]

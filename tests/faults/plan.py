@@ -323,7 +323,9 @@ def draw(seed: int) -> Plan:
     fault = weighted(chance, _MAIN)
     alone = fault.action in (Action.BLIP, Action.POWER_CUT, Action.PROMOTE_BY_SQL)
     lasting = fault.action not in _ALWAYS_SHORT and chance.random() < 0.85
-    hold_s = chance.uniform(1, 5) if fault.action is Action.BLIP else chance.uniform(0.1, 1.5)
+    # A blip ends a second before the default failure timeout, which is shorter under a strict durability.
+    longest_blip_s = 2 if layout_of(seed).fleet_policy == _MANAGED else 5
+    hold_s = chance.uniform(1, longest_blip_s) if fault.action is Action.BLIP else chance.uniform(0.1, 1.5)
     if lasting and fault == Fault(Action.CUT_SITE) and layout_of(seed).semi_sync is _SEMI_SYNC:
         hold_s = BEYOND_SEMI_SYNC_TIMEOUT_S
     return Plan(

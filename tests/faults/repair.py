@@ -31,9 +31,7 @@ async def _run_remedy(sites: Sites, checker: Checker, finding: analysis_pb2.Find
     name = finding_text(finding)
     for line in remedy_commands(finding.advice):
         await checker.check_settles()  # A command is refused while a recovery runs.
-        # A recovery may outlast the time limit of a command; the checker waits for it instead.
-        is_recovery = not line.startswith(("server replication", "server read-only"))
-        result = await sites.command(f"{line} --no-wait" if is_recovery else line)
+        result = await sites.command(line)
         checker.outcome.note(f"remedy for {name}: primacy {line}: exit code {result.code} {result.err.strip()}")
 
     async def uncured() -> str:

@@ -63,7 +63,11 @@ REJOIN = advised.rejoin(SERVER)
 @pytest.mark.parametrize(
     ("advice", "commands"),
     [
-        (Advice.of(advised.read_only(SERVER, on=True), REJOIN), ["server read-only 1.1:2 on", "server rejoin 1.1:2"]),
+        (
+            Advice.of(advised.read_only(SERVER, on=True), REJOIN),
+            ["server read-only 1.1:2 on", "server rejoin 1.1:2 --no-wait"],
+        ),
+        (Advice.of(advised.acknowledge(SERVER)), ["acknowledge 1.1:2 --reason WHY"]),
         (Advice.of(advised.reattach(SERVER)) | Advice.of(REJOIN), ["server replication reattach 1.1:2"]),
         (by_hand("remove the cause").then(advised.start_replication(SERVER)), []),
         (Advice.of(advised.adopt(SERVER)), []),

@@ -28,5 +28,10 @@ def test_no_round_both_requires_and_forbids_a_failover() -> None:
     assert not any(plan.requires_failover and plan.forbids_failover for plan in map(draw, SEEDS))
 
 
+def test_blips_of_strict_clusters_end_before_their_failure_timeout() -> None:
+    plans = [draw(seed) for seed in SEEDS if "--durability strict" in layout_of(seed).fleet_policy]
+    assert max(plan.hold_s for plan in plans if plan.fault.action is Action.BLIP) <= 2
+
+
 def test_consecutive_seeds_share_a_cluster() -> None:
     assert [[plan.seed for plan in plans] for _, plans in series(range(8, 12), agents=False)] == [[8, 9], [10, 11]]
