@@ -274,9 +274,12 @@ class Conditions:
         now, before = view.context.now, self.current
         ordered = sorted(findings, key=place_of)
         silent = Gap(None, "discovery sends no readings", by_hand("check the discovery service of this node"))
+        alarms = {condition.type for condition in before if _is_critical(condition) and not condition.pending}
         self.alarm_time, conditions = None, []
         for claim, proof in _PROOFS.items():
             causes = [_false(finding, accepted, now) for finding in ordered if _contradicted(finding) is claim]
+            if _type_of(claim) in alarms:
+                _continue_alarm(causes)
             causes += [self._unknown(claim, gap, accepted, now) for gap in ([silent] if stale else proof(view))]
             condition = _most_urgent(causes) or pb.Condition(
                 status=pb.Condition.STATUS_TRUE, evidence=_proven(claim, view)
@@ -312,9 +315,13 @@ class Conditions:
         if claim not in self._transitions or self._transitions[claim][0] != condition.status:
             self._transitions[claim] = condition.status, now
         for cause in (condition, *condition.further_causes):
-            cause.type = pb.Condition.Type.Value(f"TYPE_{claim.name}")
+            cause.type = _type_of(claim)
         condition.transition_time.FromDatetime(self._transitions[claim][1])
         return condition
+
+
+def _type_of(claim: Claim) -> pb.Condition.Type.ValueType:
+    return pb.Condition.Type.Value(f"TYPE_{claim.name}")
 
 
 def _contradicted(finding: Reported) -> Claim | None:
@@ -345,6 +352,17 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
     )
     condition.transition_time.FromDatetime(finding.detect_time or now)
     return condition
+
+
+def _is_critical(cause: pb.Condition) -> bool:
+    return cause.status == pb.Condition.STATUS_FALSE and cause.severity == pb.SEVERITY_CRITICAL and not cause.accepted
+
+
+def _continue_alarm(causes: Sequence[pb.Condition]) -> None:
+    """Let a critical finding raise the alarm at once if those that raised it have ended: only the cause has changed."""
+    critical = [cause for cause in causes if _is_critical(cause)]
+    if critical and all(cause.pending for cause in critical):
+        critical[0].pending = False
 
 
 def _most_urgent(causes: Sequence[pb.Condition]) -> pb.Condition | None:

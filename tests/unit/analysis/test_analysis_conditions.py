@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta, TopologyProgress
@@ -25,7 +25,16 @@ from services.shared.topology.server import (
     WaitCause,
     WriteProbeState,
 )
-from tests.unit.analysis.builders import START, State, a_primary, a_replica, a_topology, at, with_channel
+from tests.unit.analysis.builders import (
+    START,
+    State,
+    a_primary,
+    a_replica,
+    a_topology,
+    at,
+    failed_reading,
+    with_channel,
+)
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 DOWNTIME = Downtime("ada", "new disk", at(1000))
@@ -193,6 +202,22 @@ def test_writable_co_primary_does_not_stand_in_for_the_published_primary(analyst
     second = replace(replica(0, 7, 7), co_primary=True, read_only=False)
     first = replace(primary(0, 7), co_primary=True, channels=replica(0, 7, 7, source=second.key).channels)
     assert "writable" in untrue(analyst, 0, replace(first, read_only=True, role=Role.PRIMARY), second)
+
+
+@pytest.mark.parametrize("beside_s", [0, 8, 20])
+def test_dead_primary_beside_a_writer_that_is_no_member_is_critical(analyst: Analyst, beside_s: int) -> None:
+    """An alarm about two writers goes on when the primary dies, although the new findings are younger than 5 s."""
+
+    def writable(now: int, *servers: Instance) -> tuple[int, int, bool]:
+        untrue(analyst, now, *servers, replace(a_replica(2, seconds=now), channels=(), read_only=False))
+        condition = analyst.everything().clusters[0].conditions[1]
+        return condition.status, condition.severity, condition.pending
+
+    for now in (0, beside_s):
+        writable(now, a_primary(seconds=now), a_replica(1, seconds=now))
+    dead = replace(a_primary(), reading=failed_reading())
+    conditions = [writable(now, dead, a_replica(1, State.STOPPED, seconds=now)) for now in (beside_s + 1, beside_s + 7)]
+    assert conditions == [(Condition.STATUS_FALSE, SEVERITY_CRITICAL, pending) for pending in (not beside_s, False)]
 
 
 def test_silent_discovery_proves_nothing(analyst: Analyst) -> None:
