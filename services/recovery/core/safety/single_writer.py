@@ -9,7 +9,6 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.positions import executed
@@ -128,7 +127,7 @@ def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) 
             return Waiver.CO_PRIMARY  # The failover of a pair keeps this one as its primary.
         case _, _Contact.RESPONDS if _is_busy_replica(server, situation):
             return Waiver.BUSY_REPLICA
-        case Role.REPLICA, _Contact.RESPONDS if _is_unrelated(server, situation):
+        case Role.REPLICA, _ if _is_unrelated(server, situation):
             return Waiver.UNRELATED_SERVER
         case _, _Contact.RESPONDS if server.sources and server.key in situation.cluster.hands_off:
             return Waiver.OVERRIDE
@@ -175,12 +174,12 @@ def _is_busy_replica(server: Instance, situation: Situation) -> bool:
 
 
 def _is_unrelated(server: Instance, situation: Situation) -> bool:
-    """Return whether a server is a new installation at the address of a replica, and no part of the topology.
+    """Return whether a server, as last read, is a new installation at the address of a replica, outside the topology.
 
     It cannot stand in for the primary, as a restored backup could. Only MySQL's GTIDs prove that.
     """
     member = situation.cluster.member_at(server.key)
-    if member is None or member.role not in (Role.REPLICA, Role.LEFT) or member.state is not State.OTHER_SERVER:
+    if member is None or member.role not in (Role.REPLICA, Role.LEFT) or member.instance is not None:
         return False
     if server.allows_anonymous or server.channels or situation.snapshot.direct_replicas(server.key):
         return False
