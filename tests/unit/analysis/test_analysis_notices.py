@@ -561,6 +561,52 @@ def test_lost_transactions_are_told_until_somebody_deals_with_them(
     assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ([lost] if lost else [])
 
 
+RIVAL = replace(executed(GONE, ""), key=InstanceKey("rival", 3306), server_uuid="uuid-8")
+OF_RIVAL = f"{THEIRS}:20-22"
+_SAME_NUMBERS = pytest.mark.xfail(reason="MariaDB's sets do not tell the transactions of a rival from the primary's")
+_NO_FENCE = pytest.mark.xfail(reason="the loss of a failover does not name the server that had each transaction")
+
+
+def fence_of_rival(lost: str, **changes: Any) -> EndedRecovery:
+    return ended(Consequences.FENCED, 1, failed=RIVAL.key, failed_server_uuid=RIVAL.server_uuid, lost=lost, **changes)
+
+
+def listed_as_lost(present: Instance, *recoveries: EndedRecovery) -> dict[InstanceKey, str]:
+    raised = notices(present, R1, GONE, RIVAL, context=replace(AROUND, recoveries=recoveries))
+    return {notice.instance: notice.gtid_set for notice in raised if notice.kind is A.TRANSACTIONS_LOST}
+
+
+@pytest.mark.parametrize(
+    ("of_failover", "fences", "expected"),
+    [
+        (f"{LOST},{OF_RIVAL}", [fence_of_rival(OF_RIVAL)], {GONE.key: LOST, RIVAL.key: OF_RIVAL}),
+        (OF_RIVAL, [fence_of_rival(OF_RIVAL)], {RIVAL.key: OF_RIVAL}),
+        (OF_RIVAL, [fence_of_rival(OF_RIVAL, acknowledged=True)], {}),
+        pytest.param(OF_RIVAL, [], {RIVAL.key: OF_RIVAL}, marks=_NO_FENCE),
+    ],
+)
+def test_transactions_of_a_rival_are_listed_only_for_it(
+    of_failover: str, fences: list[EndedRecovery], expected: dict[InstanceKey, str]
+) -> None:
+    assert listed_as_lost(SUCCESSOR, ended(lost=of_failover), *fences) == expected
+
+
+@pytest.mark.parametrize(
+    "fences", [[], [fence_of_rival("")], [replace(fence_of_rival(OF_RIVAL), consequences=Consequences.OTHER)]]
+)
+def test_transactions_of_a_rival_stay_listed_until_its_fence_has_found_them(fences: list[EndedRecovery]) -> None:
+    assert list(listed_as_lost(SUCCESSOR, ended(lost=OF_RIVAL), *fences).values()) == [OF_RIVAL]
+
+
+@pytest.mark.parametrize(
+    ("of_failover", "expected"),
+    [("0-9-101-104", "0-9-101-104"), pytest.param("0-8-101-105", None, marks=_SAME_NUMBERS)],
+)
+def test_fence_of_a_mariadb_rival_removes_only_its_own_transactions(of_failover: str, expected: str | None) -> None:
+    present = replace(P, flavor=Flavor.MARIADB, executed_gtid_set="0-1-150")
+    assert listed_as_lost(present, ended(lost=of_failover), fence_of_rival("0-8-101-105")).get(GONE.key) == expected
+
+
 @pytest.mark.parametrize(
     ("fences", "kind"),
     [

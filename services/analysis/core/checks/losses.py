@@ -9,7 +9,7 @@ acknowledged. Transactions that no client saw committed are no loss and no risk:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 from services.analysis.core.registry import Consequences, EndedRecovery
@@ -47,6 +47,9 @@ class Claim:
 def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
     """Return the claims by server UUID, or by endpoint if the UUID is unknown.
 
+    The loss of a failover includes the transactions of rivals. They stay in the claim of the failed primary until the
+    fence of another server has found them there, so each one is in some claim until an operator deals with it.
+
     Args:
         recoveries: The recoveries of one cluster, oldest first.
     """
@@ -57,6 +60,8 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
         is_former = recovery.consequences in (Consequences.REPLACED, Consequences.FENCED)
         if is_former:
             detached.add(server)
+        if recovery.consequences is Consequences.FENCED and recovery.lost:
+            claims = {key: claim if key == server else _without(claim, recovery.lost) for key, claim in claims.items()}
         if (is_former or (recovery.exported and server in detached)) and not recovery.acknowledged:
             before = claims.get(server, Claim(recovery.failed))
             lost, harmless = _joined(before.lost, recovery.lost), _joined(before.harmless, recovery.harmless)
@@ -67,6 +72,17 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
             if server in claims and not (recovery.automatic and claims[server].lost):
                 del claims[server]
     return claims
+
+
+def _without(claim: Claim, elsewhere: str) -> Claim:
+    """Return a claim without some of its lost transactions, if both are complete sets of MySQL.
+
+    MariaDB's sets compare by sequence number, which a rival and the primary use for different transactions.
+    """
+    try:
+        return replace(claim, lost=str(MysqlGtidSet.parse(claim.lost).subtract(MysqlGtidSet.parse(elsewhere))))
+    except GtidFormatError:
+        return claim
 
 
 def _joined(*sets: str) -> str:
