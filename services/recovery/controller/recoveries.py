@@ -55,7 +55,7 @@ NO_BLOCK: Final = timedelta()
 """Block period of requested recoveries: none."""
 
 
-_HOUSEKEEPING_S: Final = 3.0
+HOUSEKEEPING_S: Final = 3.0
 """Longest wait of a request for short automatic work, such as a fence, or for the close of an ended recovery."""
 _SHORT_REST_S: Final = 0.2
 """Pause on a cluster after its recovery was refused or lost its lease."""
@@ -192,10 +192,7 @@ class Recoveries:
 
         if recovery.kind.begins_with_freeze:
             await self._end_attachment(recovery)
-        with suppress(TimeoutError):  # The caller could not have known about such work, so it is no reason to refuse.
-            async with asyncio.timeout(_HOUSEKEEPING_S):
-                while self._ends_soon(recovery.cluster_id):
-                    await asyncio.wait([self._working[recovery.cluster_id]])
+        await self.wait_for_housekeeping(recovery.cluster_id, HOUSEKEEPING_S)
         try:
             if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
                 other = self._node.state.open_record(recovery.cluster_id)
@@ -213,7 +210,14 @@ class Recoveries:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
 
-    def _ends_soon(self, cluster_id: str) -> bool:
+    async def wait_for_housekeeping(self, cluster_id: str, within_s: float) -> None:
+        """Wait while work on a cluster `ends_soon`. The caller of a request could not have known about such work."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                while self.ends_soon(cluster_id):
+                    await asyncio.wait([self._working[cluster_id]])
+
+    def ends_soon(self, cluster_id: str) -> bool:
         """Return whether the work on a cluster is housekeeping, or a recovery that clients already see as ended."""
         ended = (runner.recovery.cluster_id for runner in self._running.values() if runner.recovery.end_time)
         return cluster_id in self._housekeeping or cluster_id in ended
@@ -250,7 +254,7 @@ class Recoveries:
             raise RecoveryOpen(recovery.cluster_id, "about to be registered")
         task = self._working[recovery.cluster_id]
         await result
-        await asyncio.wait([task], timeout=_HOUSEKEEPING_S)
+        await asyncio.wait([task], timeout=HOUSEKEEPING_S)
 
     async def _end_attachment(self, failover: Recovery) -> None:
         """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""

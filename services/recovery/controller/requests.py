@@ -28,7 +28,7 @@ from services.recovery.controller.new_recoveries import (
     requested_recovery,
 )
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.controller.recoveries import Recoveries
+from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
@@ -498,18 +498,26 @@ class Requests:
             return known
         self._node.require_may_act()
         epoch = self.epoch_of(str(request.instance))
-        plan = await self.plan_change(request)
+        plan = await self._plan_after_housekeeping(request)
         if plan.refusal is not None:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
         self._check_steps(plan)
         recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
         return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES)
 
+    async def _plan_after_housekeeping(self, request: ChangeRequest) -> ChangePlan:
+        """Plan a change once short automatic work has ended: a fence or a rejoin changes what the plan assumes."""
+        cluster_id, deadline_s = self._instance(request.instance).cluster_id, monotonic_s() + HOUSEKEEPING_S
+        while True:
+            await self._recoveries.wait_for_housekeeping(cluster_id, deadline_s - monotonic_s())
+            plan = await self.plan_change(request)
+            if not self._recoveries.ends_soon(cluster_id) or monotonic_s() >= deadline_s:
+                return plan
+
     def _check_steps(self, plan: ChangePlan) -> None:
         if not plan.cluster_id:
             raise InstanceUnknown(str(plan.instance))
-        record = self._state.open_record(plan.cluster_id)
-        if record is not None and not record.recovery.kind.reconciles:
+        if (record := self._state.open_record(plan.cluster_id)) is not None:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
         for key in sorted({step.instance for step in plan.steps if step.instance}):
             self._policies.require(plan.cluster_id, key)

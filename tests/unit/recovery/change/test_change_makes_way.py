@@ -74,3 +74,22 @@ async def test_rejoin_turns_back_when_the_primary_dies_and_would_be_replaced(dow
         assert rejoin.error.startswith("cancelled by the recovery of a:3306")
         node.echo()
         await eventually(lambda: fleet.writable() in (["b"], ["c"]), within=5)
+
+
+async def test_change_waits_for_an_automatic_rejoin_and_is_planned_afterwards() -> None:
+    a = replica("a", 100, read_only=False, channels=())
+    b = replica("b", 100, source=a.key, io_state=ThreadState.ON)
+    former = primary(reading=READ, read_only=True, super_read_only=True)
+    node = Node(FakeFleet(former, a, b))
+    node.executor.hold_before = StepKind.FENCE
+    async with running(node):
+        node.publish(record_of(a, b, deposed=former))
+        await eventually(lambda: node.executor.holding, within=5)
+        node.echo()
+        asked = asyncio.create_task(node.app.requests.change(ChangeRequest(ChangeKind.STOP_REPLICATION, P)))
+        await asyncio.sleep(0)  # The server has no channel yet, and its rejoin is open.
+        node.executor.hold_before = None
+        node.executor.go_on.set()
+        assert (await asked).state is RecoveryState.SUCCEEDED
+        kinds = [record.recovery.kind for record in node.consensus.records.values()]
+        assert kinds == [RecoveryKind.REJOIN, RecoveryKind.TOPOLOGY_CHANGE]
