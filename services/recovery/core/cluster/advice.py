@@ -195,8 +195,10 @@ def _of_durability(problem: Problem, primary: Instance, known: DecisionInput) ->
         return problem.manual | Advice.of(rehearsed.policy_change(known, durability=present), when="that is intended")
     if state.lacks_replicas:
         return _of_waiting_commits(problem, primary, known)
-    if problem.manual:  # A server that primacy does not change acknowledges.
-        return problem.manual
+    return problem.manual or _until_reconciled(primary, known)
+
+
+def _until_reconciled(primary: Instance, known: DecisionInput) -> Advice:
     if reason := why_unattainable(known.situation(primary.key)):
         return Advice.of(rehearsed.obstacle(reason))
     if known.cluster.record is None:
