@@ -13,9 +13,10 @@ from typing import Final
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
 from services.recovery.core.cluster.advice import Problem, advise, rejoining
-from services.recovery.core.cluster.decide import decide
+from services.recovery.core.cluster.decide import decide, first_members
 from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.cluster.gates import gate_states, gates_of
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.engine.dry_run import plan
@@ -127,6 +128,14 @@ class Decisions:
         except Exception:  # What one server reports must not end the verdict on other clusters.
             log.exception("recovery.not_advised", extra={"cluster": cluster_id})
             return []
+
+    def first_members(self, record: ClusterRecord) -> list[MemberRecord]:
+        """Return the members of the first record of a cluster, as the decision would note them."""
+        try:
+            return first_members(self._known_about(record.cluster_id), record)
+        except Exception:  # What one server reports must not keep its cluster from being published.
+            log.exception("recovery.not_decided", extra={"cluster": record.cluster_id})
+            return list(record.members)
 
     def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
         self.count += 1

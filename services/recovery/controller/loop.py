@@ -377,6 +377,8 @@ class RecoveryApp:
             epoch = record.epoch if record is not None else 0
             primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
             notes = notes_of_publication(record, snapshot.members(cluster_id), writer)
+            if record is None:
+                notes = self.decisions.first_members(replace(primary, members=tuple(notes)))
             # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.
             published = await self.node.publish(str(new_uuid()), guard.token, primary, notes=notes)
         facts = {"cluster": cluster_id, "instance": str(writer.key), "epoch": published.epoch}

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "0f079f6051c87b42b7d5acb240fbb9c4"
+DIGEST = "cfd8fd685fd1e0ae64494861980ec516"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -72,6 +72,30 @@ def test_claim_is_that_of_the_recovery_only_if_the_server_was_read_only(is_read_
     assert (note.role, note.claimed_by_recovery) == (Role.CLAIMED, is_read_only)
 
 
+@pytest.mark.parametrize(
+    ("kind", "is_written", "was_known", "expected"),
+    [
+        (RecoveryKind.FORMER_PRIMARY, True, False, True),
+        (RecoveryKind.FORMER_PRIMARY, False, False, False),
+        (RecoveryKind.FORMER_PRIMARY, False, True, True),
+        (RecoveryKind.REJOIN, False, True, True),
+        (RecoveryKind.REBUILD, True, True, False),
+    ],
+)
+def test_privileged_clients_are_recorded_until_a_rebuild(
+    kind: RecoveryKind, is_written: bool, was_known: bool, expected: bool
+) -> None:
+    record = record_of(UP, deposed=A)
+    record = replace(record, members=tuple(replace(one, has_privileged_clients=was_known) for one in record.members))
+    cluster = cluster_of(UP, replace(A, read_only_write_time=NOW if is_written else None), record=record)
+    run = Run(Recovery("r", kind, CLUSTER, A.key, state=RecoveryState.SUCCEEDED), cluster, timedelta(seconds=1))
+    run.snapshot = cluster.snapshot.with_instances([A])  # The fence has ended the writes.
+
+    members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
+
+    assert members[A.key].has_privileged_clients == expected
+
+
 def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:
     (step,) = freeze_steps([mariadb_replica("a")], P)
     result = StepResult(1, StepState.DONE, operations=(StopReplica(Threads.IO, "main"),))

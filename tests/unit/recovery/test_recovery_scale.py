@@ -16,19 +16,20 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
 from services.recovery.core.cluster.notes import notes_of_publication
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.health.group import GroupView
 from services.recovery.health.monitor import HealthMonitor
 from services.shared.registry.items import Scope
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Setback
+from services.shared.topology.role import Role
 from services.shared.topology.server import GroupState
 from tests.support.recovery.fakes import FakeConsensus
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.large_fleet import PER_CLUSTER, LargeFleet
 from tests.support.recovery.node import Node, quiet, running
-from tests.support.recovery.topologies import NOW, UNREADABLE, P, key, primary, replica
+from tests.support.recovery.topologies import NOW, READ, UNREADABLE, P, key, primary, record_of, replica
 
 SERVERS: Final = 3_000
 STARTED: Final = 1_700_000_000
@@ -117,20 +118,24 @@ async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() ->
 
 
 @pytest.mark.parametrize(
-    "facts",
+    ("facts", "expected"),
     [
-        {"read_only": False},
-        {"reading": UNREADABLE},
-        {"channels": (ReplicationChannel(P, io_state=ThreadState.OFF),)},
-        {"group": GroupState("group")},
-        {"setback": Setback(NOW)},
+        ({"read_only": False}, (Role.REPLICA, 0, None)),
+        ({"reading": UNREADABLE}, (Role.REPLICA, 0, None)),
+        ({"channels": (ReplicationChannel(P, io_state=ThreadState.OFF),)}, (Role.REPLICA, STARTED, StopCause.LASTING)),
+        ({"group": GroupState("group")}, (Role.REPLICA, 0, None)),
+        ({"setback": Setback(NOW, reused=True)}, (Role.DIVERGED, 0, None)),
     ],
 )
-def test_first_publication_confirms_no_replica_that_needs_a_decision(facts: dict[str, Any]) -> None:
-    plain = replica("a", io_state=ThreadState.ON, process=STARTED)
-    servers = (primary(), plain, replace(plain, key=key("b"), server_uuid="other", **facts))
-    _, *replicas = notes_of_publication(None, servers, servers[0])
-    assert [note.process for note in replicas] == [STARTED, 0]
+def test_first_publication_has_the_notes_of_the_decision(facts: dict[str, Any], expected: tuple[object, ...]) -> None:
+    top, plain = primary(reading=READ), replica("a", io_state=ThreadState.ON, process=STARTED)
+    servers = (top, plain, replace(plain, key=key("b"), server_uuid="other", **facts))
+    record = replace(record_of(top), members=tuple(notes_of_publication(None, servers, top)))
+    _, *replicas = Node(FakeFleet(*servers)).app.decisions.first_members(record)
+    assert [(note.role, note.process, note.stop_cause) for note in replicas] == [
+        (Role.REPLICA, STARTED, None),
+        expected,
+    ]
 
 
 @pytest.mark.slow

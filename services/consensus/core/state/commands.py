@@ -222,6 +222,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     rewound: str = ""
     rewind_id: str = ""
     claimed_by_recovery: bool = False
+    has_privileged_clients: bool = False
 
 
 class Pause(Struct, frozen=True, array_like=True):

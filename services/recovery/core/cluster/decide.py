@@ -25,7 +25,7 @@ from services.recovery.core.cluster.decision import Action, Decision, DecisionIn
 from services.recovery.core.cluster.directory import importing_writer, sole_writer
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.obstacles import choose
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.standbys import standby_calls
 from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.model.step import RecoveryKind
@@ -188,6 +188,12 @@ def decide(stored: DecisionInput) -> Decision:
     is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
     decision.is_settled = is_empty and _is_whole(known.cluster)
     return decision
+
+
+def first_members(unpublished: DecisionInput, record: ClusterRecord) -> list[MemberRecord]:
+    """Return the members of the first record of a cluster with `NOTES` applied, which saves a second log entry."""
+    known = replace(unpublished, cluster=replace(unpublished.cluster, record=record))
+    return [member.record for member in _with_notes(known, known.cluster.others, set()).cluster.members]
 
 
 def _marks(cluster: Cluster) -> dict[str, tuple[bool, str]]:

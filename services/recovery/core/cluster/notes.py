@@ -108,8 +108,6 @@ def notes_of_publication(
             notes.append(replace(member, role=Role.DEPOSED))
         elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
             notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
-        elif record is None and recovery is None and _is_plain_replica(server):
-            notes.append(replace(member, process=server.process))  # Otherwise a second log entry would confirm it.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
             notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
@@ -120,12 +118,6 @@ def notes_of_publication(
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
     return notes if record is None or recovery is None else _with_skipped(notes, record, servers, primary, recovery)
-
-
-def _is_plain_replica(server: Instance) -> bool:
-    """Return whether a server responds, is read-only and replicates, is in no group, and was never set back."""
-    is_replica = server.reading.last_check_valid and server.read_only is True and server.replicating
-    return is_replica and server.group is None and server.setback is None
 
 
 def _with_skipped(
@@ -169,9 +161,17 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     subject = record.member_at(run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)
-        if (delayed := with_back_off(subject, run.recovery, run.now)) != subject:
-            notes[subject.server_uuid] = delayed
+        if (changed := with_back_off(_with_clients(subject, run), run.recovery, run.now)) != subject:
+            notes[subject.server_uuid] = changed
     return list(notes.values())
+
+
+def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
+    """Return the server of a recovery with whether privileged clients use it. After a fence, no reading shows them."""
+    if run.recovery.kind is RecoveryKind.REBUILD and run.recovery.state.promoted:
+        return replace(member, has_privileged_clients=False)
+    at_start = run.cluster.member_of(member)
+    return replace(member, has_privileged_clients=True) if at_start.is_read_only and at_start.takes_writes else member
 
 
 def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:

@@ -57,6 +57,7 @@ class MemberRecord:
             was none, or its rows are known to be gone.
         claimed_by_recovery: Of a `claimed` member: it was read-only until a recovery began to promote it. Consensus
             keeps this for as long as the member has that role.
+        has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
     """
 
     server_uuid: str
@@ -79,6 +80,7 @@ class MemberRecord:
     rewound: str = ""
     rewind_id: str = ""
     claimed_by_recovery: bool = False
+    has_privileged_clients: bool = False
 
     @property
     def has_unacknowledged_surplus(self) -> bool:

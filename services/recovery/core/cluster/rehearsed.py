@@ -265,7 +265,8 @@ def _is_written_after_copy(server: Instance, known: DecisionInput) -> bool:
     record = known.cluster.record_at(server.key)
     if record is None or server.flavor is not Flavor.MARIADB:
         return False
-    return record.role in (Role.COPYING, Role.CLAIMED, Role.RIVAL) or record.failed_kind is RecoveryKind.REBUILD
+    is_suspected = record.role in (Role.COPYING, Role.CLAIMED, Role.RIVAL) or record.failed_kind is RecoveryKind.REBUILD
+    return record.has_privileged_clients or is_suspected
 
 
 def _by_hand_only(server: Instance) -> Advice:
