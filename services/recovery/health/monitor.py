@@ -20,7 +20,7 @@ from datetime import datetime
 from itertools import islice
 from typing import Final, NoReturn
 
-from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
@@ -72,6 +72,7 @@ _LONG_PAUSE_S: Final = 0.03
 _REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
 """Least interval of rehearsals while only positions change: in a small fleet, and in a large one."""
 _MOST_UNREAD: Final = 120
+_NOT_REHEARSED: Final = Advice.of(WaitUntil("primacy has rehearsed its advice"))
 
 
 class _Interval(float, enum.Enum):
@@ -425,6 +426,8 @@ class HealthMonitor:
             known = {(cause.type, cause.reason, cause.instance): cause.advice for cause in causes_of(earlier)}
             for cause in causes:
                 cause.advice.CopyFrom(known.get((cause.type, cause.reason, cause.instance), cause.advice))
+                if cause.severity == SEVERITY_CRITICAL and not cause.advice.options:  # It always has an action.
+                    cause.advice.CopyFrom(advice_to_proto(_NOT_REHEARSED))
             return conditions
         problems = [
             Problem(cause.reason, InstanceKey.parse(cause.instance), cause.channel, advice_from_proto(cause.advice))
