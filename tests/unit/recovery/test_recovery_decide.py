@@ -25,13 +25,14 @@ from services.recovery.core.cluster.record import (
 )
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
-from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery
+from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance, Setback
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
     GroupMemberRole,
@@ -203,7 +204,7 @@ NOTES = {
     "claimed beside a writer": ((UP, BY_HAND), Role.CLAIMED, {"a": Role.RIVAL}),
     "detached with writes": ((UP, BRANCHED), Role.REPLICA, {"a": Role.RIVAL}),
     "detached without GTIDs": ((UP, replace(DETACHED, **NO_GTIDS)), Role.REPLICA, {"a": Role.RIVAL}),
-    "detached for a rebuild": ((UP, BRANCHED), Role.LEFT, {}),
+    "detached for a rebuild": ((UP, BRANCHED), Role.LEFT, {"a": Role.LEFT}),
     "left, and has restarted with writes": ((UP, replace(BRANCHED, **RESTARTED)), Role.LEFT, {"a": Role.RIVAL}),
     "rival without writes": ((UP, DETACHED), Role.RIVAL, {"a": Role.LEFT}),
     "silent rival": ((UP, replace(BY_HAND, reading=UNREADABLE)), Role.RIVAL, {}),
@@ -586,6 +587,13 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": SWITCHED},
         Row.UNSERVED, RecoveryKind.REJOIN,
     ),
+    "a replica restarts without its channel": (
+        (UP, replace(DETACHED, **RESTARTED)), {}, Row.CHANNEL_LOST, RecoveryKind.REJOIN,
+    ),
+    "the same, after an operator has removed it": (
+        (UP, replace(DETACHED, **RESTARTED)), {"record": recorded(a={"stop_cause": StopCause.LASTING})},
+        Row.REPLICA_CONFIRMED, {"a": Role.REPLICA},
+    ),
     "commits wait for the replica of a former primary": (
         (WAITING, replace(A, reading=UNREADABLE), replace(FOLLOWER, semi_sync=ACKER)),
         {"record": SWITCHED, "durability": Durability.STRICT}, Row.AWAITED, RecoveryKind.REJOIN,
@@ -786,6 +794,28 @@ def test_failed_reopening_is_repeated_after_its_pause(left_s: int, blockers: lis
     record = recorded(p={"failed_kind": RecoveryKind.RESTARTED_PRIMARY, "failures": 6, "next_try_time": next_try_time})
     decision = decided(replace(READ_ONLY, **RESTARTED), A, record=record)
     assert ([wait.blocked.blocker for wait in decision.waits], decision.procedure is None) == (blockers, bool(blockers))
+
+
+@pytest.mark.parametrize(
+    ("old_primary", "target", "first"),
+    [
+        (READ_ONLY, None, "wait until the next attempt has adopted a:3306"),
+        (READ_ONLY, A.key, "remove the cause"),
+        (replace(READ_ONLY, executed_gtid_set=gtids(105)), None, "`primacy server read-only a:3306 on`"),
+    ],
+    ids=["adoption is next", "adoption has failed", "adoption would be refused"],
+)
+def test_advice_after_a_failed_failover_beside_a_promoted_member(
+    old_primary: Instance, target: InstanceKey | None, first: str
+) -> None:
+    kind, options = RecoveryKind.DEAD_PRIMARY, RecoveryOptions(successor=target)
+    pause = {"failed_kind": kind, "failures": 1, "next_try_time": utc_now() + timedelta(hours=1)}
+    node = node_with(old_primary, BY_HAND, record=recorded(Role.CLAIMED, p=pause))
+    attempt = Recovery("f", kind, CLUSTER, P, state=RecoveryState.FAILED, options=options)
+    node.node_state.change_records([JournalRecord(attempt, False, 7, 1, close_time=utc_now())], first=True)
+    (wait,) = node.app.decisions.decision_for(CLUSTER).waits
+    assert wait.blocked.blocker is BlockerKind.LAST_ATTEMPT_FAILED
+    assert wait.blocked.advice.text.startswith(first)
 
 
 def test_only_an_operator_cancels_for_good() -> None:

@@ -33,6 +33,7 @@ def failed(*numbers: int) -> dict[str, Any]:
 CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "connecting": ({}, LASTING, None),
     "stopped by hand": ({**NO_RECEIVER, **NO_APPLIER}, None, LASTING),
+    "channel removed": ({"channels": ()}, None, LASTING),
     "restart": (RESTARTED, None, RESTART),
     "restart with file positions": ({**RESTARTED, "gtid_positioning": False}, None, LASTING),
     "restart from a snapshot": (

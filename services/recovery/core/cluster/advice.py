@@ -32,12 +32,10 @@ from services.shared.topology.channel import (
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor, WaitCause
 from services.shared.topology.upstreams import is_stopped_by_hand, why_immovable
 
-_SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _CONTINUES: Final = "continues it on the primary"
 _MOST_NAMED: Final = 3
 """The largest number of servers for which advice has a step or an option each."""
@@ -80,8 +78,7 @@ def rejoining(known: DecisionInput) -> list[InstanceKey]:
 
 
 def _is_replaced_and_down(server: Instance, known: DecisionInput) -> bool:
-    is_down = not server.reading.last_check_valid and server.reading.failure_kind in _SILENT
-    return is_down and not server.sources and known.cluster.role_of(server.key) in REPLACED
+    return rehearsed.is_down(server) and not server.sources and known.cluster.role_of(server.key) in REPLACED
 
 
 def _decides(wait: Wait, problem: Problem) -> bool:

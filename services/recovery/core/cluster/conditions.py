@@ -10,7 +10,7 @@ from services.recovery.core.cluster.classify import State, lost_of_record, needs
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
-from services.recovery.core.cluster.record import PASSING_CAUSES
+from services.recovery.core.cluster.record import PASSING_CAUSES, StopCause
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
@@ -229,6 +229,12 @@ def is_unserved(member: Member, _: DecisionInput) -> bool:
     """Its source has refused it, because it does not know its position, or has purged what it needs."""
     assert member.reading is not None
     return any(channel.io_errno in BINLOG_UNAVAILABLE for channel in member.reading.channels)
+
+
+def has_lost_channel(member: Member, _: DecisionInput) -> bool:
+    """It has no channel, and no operator had stopped or removed it: a power cut can undo the creation of a channel."""
+    assert member.reading is not None
+    return not member.reading.channels and member.record.stop_cause is not StopCause.LASTING
 
 
 def is_awaited(member: Member, known: DecisionInput) -> bool:

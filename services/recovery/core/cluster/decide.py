@@ -61,7 +61,7 @@ UNUSABLE = (Role.DIVERGED, Role.COPYING)
 REPLICAS, CONTENDERS = REPLICA + LEFT, CLAIMED + RIVAL
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
-SAME, UNCONFIRMED = (State.SAME_PROCESS,), (State.UNCONFIRMED,)
+SAME, UNCONFIRMED, RESTARTED = (State.SAME_PROCESS,), (State.UNCONFIRMED,), (State.RESTARTED,)
 LOST_DATA, OTHER_SERVER, SILENT = (State.LOST_DATA,), (State.OTHER_SERVER,), (State.SILENT,)
 RESPONDS, ANY = SAME + UNCONFIRMED + NEW_PROCESS, tuple(State)
 
@@ -108,6 +108,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.CANNOT_APPLY, LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
     Rule(Row.STRANDED, REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),
+    Rule(Row.CHANNEL_LOST, REPLICA, RESTARTED, [it.has_lost_channel], Role.LEFT),
     Rule(Row.REPLICA_CONFIRMED, REPLICAS, RESPONDS, [], do.confirm),
     Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
     Rule(Row.RESTART_CONFIRMED, PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),

@@ -60,6 +60,7 @@ class Row(enum.Enum):
     CANNOT_APPLY = enum.auto()
     STRANDED = enum.auto()
     UNSERVED = enum.auto()
+    CHANNEL_LOST = enum.auto()
     REPLICA_CONFIRMED = enum.auto()
     FIRST_CONFIRMED = enum.auto()
     RESTART_CONFIRMED = enum.auto()
@@ -151,6 +152,10 @@ class Action:
     @property
     def is_fence(self) -> bool:
         return self.kind is RecoveryKind.FORMER_PRIMARY
+
+    def is_met_by(self, plan: Plan) -> bool:
+        """Return whether a dry run succeeds; that of an adoption must choose the server to adopt."""
+        return plan.successor is not None and (self.row is not Row.ADOPT or plan.successor == self.target)
 
 
 @dataclass(frozen=True, slots=True)

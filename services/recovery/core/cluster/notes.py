@@ -37,6 +37,7 @@ _PAUSES: Final = {
 }
 """The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
 _PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
+_STOPS: Final = (ChangeKind.STOP_REPLICATION, ChangeKind.RESET_REPLICA)
 _ONLY_REQUESTED: Final = (
     RecoveryKind.SWITCHOVER,
     RecoveryKind.FORCED_FAILOVER,
@@ -201,7 +202,7 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
             subject = replace(subject, role=Role.REPLICA)
-        if is_moved and recovery.change.kind is ChangeKind.STOP_REPLICATION:  # It may restart before its next probe.
+        if is_moved and recovery.change.kind in _STOPS:  # It may restart before its next probe.
             subject = replace(subject, stop_cause=StopCause.LASTING)
         if subject != _member(record, server) and record.member(subject.server_uuid) is not None:
             yield subject

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 from services.recovery.core.cluster import remedies
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Wait
 from services.recovery.core.cluster.directory import keeps_primary, why_superseded
 from services.recovery.core.cluster.evidence import is_current
 from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
@@ -57,7 +57,7 @@ def obstacle_of(action: Action, known: DecisionInput) -> Obstacle | None:
     if action.is_fence or action.kind is RecoveryKind.REWIND or (action.kind is not None and action.kind.reconciles):
         return None  # No dry run refuses these.
     plan = known.plan(action)
-    if plan.successor is not None and (action.row is not Row.ADOPT or plan.successor == action.target):
+    if action.is_met_by(plan):
         return None
     return Obstacle(blocked_by(action.finding, remedies.of_refusal(known, action, plan)), plan)
 

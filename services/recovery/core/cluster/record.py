@@ -25,7 +25,7 @@ class StopCause(enum.Enum):
     PASSING_ERROR = "passing_error"
     """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
     LASTING = "lasting"
-    """An operator has stopped it, it has another error, or the cause is not known."""
+    """An operator has stopped it, it has no channel or another error, or the cause is not known."""
 
 
 PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)

@@ -47,11 +47,18 @@ from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.channel import ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.upstreams import channel_of, described, why_immovable
 
 _CHANNEL: Final = "its channel, with its account"
+_SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
+
+
+def is_down(server: Instance) -> bool:
+    """Return whether the last probe of a server has failed in a way that a start can end, unlike a refused login."""
+    return not server.reading.last_check_valid and server.reading.failure_kind in _SILENT
 
 
 def obstacle(reason: str) -> ByHand:
@@ -228,7 +235,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand(f"back up {key}")] if needs_backup else []
-    return allowed(known, key, advice.after(*clients, *backup, *steps))
+    return allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
 
 
 def _acceptance_of_imports(known: DecisionInput, server: Instance) -> Advice:
@@ -286,9 +293,13 @@ def _preparations(
     """
     steps: list[AdviceStep] = []
     if plan.successor is None:
-        steps = [*upgrade(known, server), *_against_refusal(known, server, primary)]
+        steps = [*_start(server), *upgrade(known, server), *_against_refusal(known, server, primary)]
         steps = steps or ([] if is_explained else [obstacle(plan.refusal_reason)])
     return [*steps, *_account(known, server, plan.kind)]
+
+
+def _start(server: Instance) -> list[StartServer]:
+    return [StartServer.of(server, with_data=True)] if is_down(server) else []
 
 
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:

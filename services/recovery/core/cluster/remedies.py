@@ -198,17 +198,20 @@ def _revival(known: DecisionInput, primary: InstanceKey) -> Advice:
 
 
 def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
-    """Return the advice during a back-off, with the cure for the step that has failed if one is known."""
+    """Return the advice during a back-off; for a failover, by its failed fence or by a dry run of its next attempt."""
     attempt = last_attempt(action.finding, known.gate_context(action.finding))
     if attempt is None or blocked.until_time is None or not attempt.kind.counts_as_promotion:
         return blocked.advice
-    fence = attempt.last_step(StepKind.FENCE, attempt.failed)
-    if fence is None or fence.state is StepState.DONE or not known.cluster.policy.fence_required:
-        return blocked.advice
-    unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
-    _, *alternatives = blocked.advice.options
-    cures = _revival(known, action.server) | unfenced.then(WaitUntil("the next attempt", blocked.until_time))
-    return cures | Advice(tuple(alternatives))
+    fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
+    if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
+        unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
+        retry = WaitUntil("the next attempt", blocked.until_time)
+        return _revival(known, action.server) | unfenced.then(retry) | alternatives
+    if not action.is_met_by(plan := known.plan(action)):
+        return of_refusal(known, action, plan).advice
+    if action.row is Row.ADOPT and attempt.requested_successor != action.target:  # That attempt met a second writer.
+        return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
+    return blocked.advice
 
 
 def _of_loss(known: DecisionInput, action: Action) -> Advice:

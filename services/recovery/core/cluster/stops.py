@@ -25,10 +25,10 @@ _AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
 def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     """Return the cause by a reading and by the record, which may be of an earlier process; None: no thread is stopped.
 
-    A lasting cause stays until all threads run again.
+    A lasting cause stays until all threads run again. No start of threads replaces a missing channel.
     """
     if not replica.channels:
-        return record.stop_cause
+        return StopCause.LASTING
     if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
         return None
     channel, *others = replica.channels

@@ -44,17 +44,20 @@ def enforced(situation: Situation) -> Durability | None:
 
 
 def why_unsupported(situation: Situation) -> str:
-    """Return why no durability applies to a cluster; a policy of the fleet must not stop its writes."""
+    """Return why primacy leaves the semi-sync settings of a cluster alone.
+
+    A policy of the fleet must not stop the writes of a cluster. Settings that have worked there are only restored.
+    """
     primary, policy = situation.primary, situation.policy
     if primary.group is not None:
         return f"{primary.key} belongs to a Galera cluster or a replication group, which confirms commits itself"
-    if situation.cluster.remembered.strict:
+    if policy.durability is None or situation.cluster.remembered.strict:
         return ""
     if primary.co_primary and not situation.steps_on(primary, StepKind.DEMOTE):  # A switchover gives it a channel.
         return f"{primary.key} is a co-primary: make the other one an ordinary replica"
     if policy.is_strict and len(situation.servers) == 1:
         return f"{primary.key} has no replica: add one"
-    if policy.durability is not None and policy.is_strict:
+    if policy.is_strict:
         others = (member for member in situation.servers if member.key != primary.key)
         return _why_none_acknowledges(situation, others)
     return ""
