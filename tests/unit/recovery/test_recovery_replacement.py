@@ -25,6 +25,7 @@ from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
     READ,
+    SEEN,
     UNREADABLE,
     P,
     cluster_of,
@@ -228,7 +229,7 @@ def test_delay_is_taken_off_the_one_that_catches_up() -> None:
 
 def test_loss_is_that_of_the_most_advanced_one() -> None:
 
-    semi_sync = SemiSync(True, True, 1, 1, timedelta(seconds=10))
+    semi_sync = SemiSync(True, True, 1, 1, timedelta(seconds=10), wait_start_time=SEEN)
     dead = primary(semi_sync=semi_sync)
     made = planned(dead, replica("a", 110, semi_sync=ACKER), replica("b", 50, promotion_rule=PREFER))
     assert (made.successor, made.loss.state) == (key("b"), LossState.PROVEN_NONE)
