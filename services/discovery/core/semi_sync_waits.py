@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Final
 
 from services.discovery.core.observe import by_name, number
 from services.discovery.core.replica_reports import Rows
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
+
+MOST_PENDING: Final = 100
+"""The count of waiting sessions can stay too high, as after a reset of MariaDB's binary log during a wait."""
 
 
 class SemiSyncWaits:
@@ -42,9 +46,10 @@ class SemiSyncWaits:
         acknowledged, waiting = number(counters.get("source_yes_tx")), number(counters.get("source_wait_sessions"))
         if acknowledged is None or waiting is None:
             return
+        # The status is not read atomically, but by name: a commit that completes in between is counted twice.
         needed = acknowledged + waiting
         # An earlier probe that needs as many is superseded. That also covers a reset of the counter.
-        self._pending = [(count, time) for count, time in self._pending if count < needed]
+        self._pending = [(count, time) for count, time in self._pending[1 - MOST_PENDING :] if count < needed]
         self._pending.append((needed, probe_start_time))
         while self._pending and self._pending[0][0] <= acknowledged:
             _, self._wait_start_time = self._pending.pop(0)

@@ -5,7 +5,7 @@ from datetime import datetime
 import pytest
 
 from services.discovery.core.replica_reports import Rows
-from services.discovery.core.semi_sync_waits import SemiSyncWaits
+from services.discovery.core.semi_sync_waits import MOST_PENDING, SemiSyncWaits
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
 from tests.unit.discovery.fleets import at, key
@@ -47,6 +47,15 @@ def test_no_commit_waits_after_a_fallback() -> None:
     probe(waits, 0, 5, 1)
     probe(waits, 1, 5, 0, is_on=False)
     assert probe(waits, 2, 5, 1) == at(1)
+
+
+def test_only_recent_probes_are_kept_while_their_commits_wait() -> None:
+    waits = SemiSyncWaits()
+    probe(waits, 0, 0, 0)
+    for second in range(1, MOST_PENDING + 2):
+        probe(waits, second, 0, second)
+    assert probe(waits, 500, 1, 500) == at(0)
+    assert probe(waits, 501, MOST_PENDING, 500) == at(MOST_PENDING)
 
 
 def test_nothing_is_known_of_another_server_at_the_same_address() -> None:
