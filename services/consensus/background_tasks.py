@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from services.consensus.app import ConsensusApp
-from services.consensus.core.raft.transfer import TransferPolicy
+from services.consensus.core.raft.transfer import TransferPolicy, TransferReason
 from services.consensus.core.state.commands import EndDue, RaiseGroupVersion
 from services.consensus.core.state.group import PeerInfo, newest_common_version, wanted_changes
 from services.consensus.core.state.machine import relies_on_time
@@ -138,4 +138,4 @@ class BackgroundTasks:
         )
         if handover is not None:
             log.info("consensus.transfer_started", extra={"reason": handover.reason.value, "member": handover.target})
-            await self._changes.transfer(handover.target)
+            await self._changes.transfer(handover.target, unless_ready=handover.reason is TransferReason.READINESS)

@@ -116,7 +116,13 @@ class GroupChanges:
         return member
 
     async def transfer(
-        self, target: int = NO_MEMBER, *, force: bool = False, hold_s: float = 0.0, validate_only: bool = False
+        self,
+        target: int = NO_MEMBER,
+        *,
+        force: bool = False,
+        hold_s: float = 0.0,
+        unless_ready: bool = False,
+        validate_only: bool = False,
     ) -> TransferTarget:
         """Make a member (`NO_MEMBER` = the fittest one) the leader unless it is already, or raise `TransferRefused`."""
         self._app.require_leader()
@@ -131,6 +137,7 @@ class GroupChanges:
             drain_ns=round(self._drain_s * 1e9),
             force=force,
             hold_ns=round(hold_s * 1e9),
+            unless_ready=unless_ready,
         )
         if result.outcome is TransferOutcome.NOT_LEADER:
             raise self._app.not_leader()

@@ -115,7 +115,14 @@ class MemberRequests(ABC):
         return self._core.judge_change(change, force=force)
 
     async def transfer(
-        self, target: int, within_s: float, *, drain_ns: int, force: bool = False, hold_ns: int = 0
+        self,
+        target: int,
+        within_s: float,
+        *,
+        drain_ns: int,
+        force: bool = False,
+        hold_ns: int = 0,
+        unless_ready: bool = False,
     ) -> TransferResult:
         """Transfer leadership and return the result; a refusal is a result, too.
 
@@ -125,13 +132,14 @@ class MemberRequests(ABC):
             drain_ns: Longest wait for lease holders and for the target to catch up.
             force: Continue when lease holders take longer.
             hold_ns: How long this member does not campaign afterwards.
+            unless_ready: See `TransferRequested`.
 
         Raises:
             OutcomeUnknown: There was no result in time, or this member stops; the transfer may still happen.
         """
 
         def put(waiter: int) -> None:
-            self._put(TransferRequested(target, drain_ns, waiter, force, hold_ns))
+            self._put(TransferRequested(target, drain_ns, waiter, force, hold_ns, unless_ready))
 
         try:
             return await self._transfers.ask(put, within_s)

@@ -295,6 +295,7 @@ _AFTER_TRANSFER: Final = {
     TransferOutcome.NOT_DRAINED: (
         "a recovery did not finish its running step in time; wait for it, or force the transfer"
     ),
+    TransferOutcome.READY_AGAIN: "the recovery service of the leader responds again",
     TransferOutcome.NOT_CAUGHT_UP: "the target did not catch up in time; try again when it lags less",
     TransferOutcome.NO_SUCCESSOR: "the target did not take over; an election follows",
     TransferOutcome.LOST: "the leader lost leadership during the transfer; an election follows",

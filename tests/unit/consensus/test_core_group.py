@@ -305,6 +305,20 @@ def test_target_that_falls_out_on_the_way_ends_the_transfer() -> None:
     assert output.draining is False
 
 
+@pytest.mark.parametrize(("unless_ready", "outcomes"), [(True, [TransferOutcome.READY_AGAIN]), (False, [])])
+def test_leader_that_is_ready_again_abandons_only_a_transfer_for_readiness(
+    unless_ready: bool, outcomes: list[TransferOutcome]
+) -> None:
+    leader = Leader(group_of(1, 2, 3))
+    leader.core.step(LocalReadiness(False), leader.now)
+    leader.core.step(TransferRequested(2, SECOND, 7, unless_ready=unless_ready), leader.now)
+    leader.answer(leader.after(60 * MILLISECOND), lambda ack: ack)
+    assert leader.core.status().draining
+    leader.core.step(LocalReadiness(True), leader.now)
+    assert [result.outcome for result in leader.after(60 * MILLISECOND).transfer_results] == outcomes
+    assert leader.core.status().draining is not unless_ready
+
+
 def test_lost_leadership_ends_a_transfer() -> None:
     leader = Leader(group_of(1, 2, 3))
     leader.core.step(TransferRequested(2, SECOND, 7), leader.now)

@@ -115,6 +115,7 @@ class TransferRequested(Struct, frozen=True):
         waiter: Names the request in its result.
         force: Continue if the drain takes too long.
         hold_ns: How long this member does not campaign afterwards; 0 = as usual.
+        unless_ready: Abandon the drain as soon as the recovery service of this node responds again.
     """
 
     target: int
@@ -122,6 +123,7 @@ class TransferRequested(Struct, frozen=True):
     waiter: int
     force: bool = False
     hold_ns: int = 0
+    unless_ready: bool = False
 
 
 class Drained(Struct, frozen=True):

@@ -148,6 +148,8 @@ class TransferOutcome(Enum):
     ALREADY_RUNNING = "already_running"
     NOT_DRAINED = "not_drained"
     """Lease holders did not end their steps in time; this member continues to lead."""
+    READY_AGAIN = "ready_again"
+    """It began because this member was not ready, which it is now; it continues to lead."""
     NOT_CAUGHT_UP = "not_caught_up"
     """The target did not catch up in time; this member continues to lead."""
     NO_SUCCESSOR = "no_successor"

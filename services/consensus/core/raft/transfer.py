@@ -7,7 +7,8 @@ within E in any case. A forced transfer is closed although lease holders have no
 steps. They may rely on the lease that they know, so the surrender then waits until it has expired.
 
 The core chooses the target of a transfer that names none. The app decides whether to start one, because it knows
-whether a recovery runs; it asks `TransferPolicy` periodically.
+whether a recovery runs; it asks `TransferPolicy` periodically. No fence and no failover starts during a transfer, so one
+that began because the leader was not ready does not wait for running steps once the leader is ready again.
 """
 
 from __future__ import annotations
@@ -119,6 +120,7 @@ class Transfer:
         self.hold_ns = request.hold_ns
         self.surrendered_at: int | None = None
         self._force = request.force
+        self._unless_ready = request.unless_ready
         self._drained = False
         self._deadline = now + request.drain_ns
         self._closed_at: int | None = None
@@ -143,17 +145,20 @@ class Transfer:
         self._drained = not relied_on
         self._close(now)
 
-    def failure(self, now: int, *, fit: bool, patience: int) -> TransferOutcome | None:
+    def failure(self, now: int, *, fit: bool, ready: bool, patience: int) -> TransferOutcome | None:
         """Return why the transfer must be abandoned now; None = continue. Closes a forced one when its time is over.
 
         Args:
             fit: The target may still take over.
+            ready: The recovery service of this node responds.
             patience: Time that the target has to catch up after CLOSED, even beyond the deadline.
         """
         if self.surrendered:
             return None
         if not fit:
             return TransferOutcome.UNFIT_TARGET
+        if self._unless_ready and ready and not self.closed:
+            return TransferOutcome.READY_AGAIN
         if now < self._deadline:
             return None
         if self._closed_at is None:
@@ -253,7 +258,7 @@ class Transfers:
         if transfer.may_surrender(caught_up=caught_up, lease_valid=member.lease.valid_at(member.now)):
             self._surrender(transfer)
             return
-        failure = transfer.failure(member.now, fit=fit, patience=patience)
+        failure = transfer.failure(member.now, fit=fit, ready=member.ready, patience=patience)
         if failure is not None:
             self._end(transfer, failure)
 
