@@ -151,7 +151,7 @@ class RecoveryRunner:
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
         self._results: asyncio.Queue[StepResult | Instance] = asyncio.Queue()
-        """Results of commands, and former primaries that are writable again."""
+        """Results of commands, and former primaries that admit writes again."""
         self._rollback: asyncio.Future[Recovery] | None = None
         """Result for those who cancelled the recovery."""
         self._cancelled = ""
@@ -288,7 +288,7 @@ class RecoveryRunner:
                 self._cancel(by)
 
     def note_return(self, former: Instance) -> None:
-        """Record that a former primary is writable again; it is fenced if necessary and possible."""
+        """Record that a former primary admits writes again; it is fenced if necessary and possible."""
         self._results.put_nowait(former)
 
     def _cancel(self, by: str) -> None:

@@ -269,6 +269,12 @@ class Instance(Value, frozen=True):
         return self.writable or (self.reading.last_check_valid and self.read_only_write_time is not None)
 
     @property
+    def admits_writes(self) -> bool:
+        """Whether it takes writes, or responds and has only `read_only`, which exempts privileged accounts."""
+        binds_all = self.super_read_only or self.tx_read_only
+        return self.takes_writes or (self.reading.last_check_valid and self.read_only is True and not binds_all)
+
+    @property
     def is_partly_fenced(self) -> bool:
         """Whether it lacks `read_only`, but has what a fence sets first: `offline_mode`, on MariaDB `tx_read_only`."""
         is_offline = self.settings is not None and self.settings.offline_mode

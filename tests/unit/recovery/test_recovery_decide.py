@@ -747,6 +747,19 @@ def test_members_are_compared_with_a_primary_that_has_skipped_a_write(skipped: s
     assert (marks, decision.procedure) == ({"p": (Role.PRIMARY, False, ""), "a": expected}, None)
 
 
+def decided_during_rebuild(deposed: Instance) -> Decision:
+    node = node_with(UP, deposed, B, record=recorded(Role.DEPOSED))
+    running = Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, successor=P)
+    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
+    return node.app.decisions.decision_for(CLUSTER)
+
+
+@pytest.mark.parametrize("deposed", [DETACHED, BRANCHED], ids=["could rejoin", "has more"])
+def test_deposed_member_is_fenced_beside_a_procedure_unless_no_account_can_write(deposed: Instance) -> None:
+    assert set(decided_during_rebuild(replace(deposed, super_read_only=False)).fences) == {A.key}
+    assert not decided_during_rebuild(replace(deposed, super_read_only=True)).fences
+
+
 def test_every_row_is_matched_by_a_case() -> None:
     decisions = [
         *(decided(*servers, role=role) for servers, role, _ in (*PROCEDURES.values(), *NOTES.values())),
@@ -754,6 +767,7 @@ def test_every_row_is_matched_by_a_case() -> None:
         *(decided(*servers, **more) for servers, more, _, _ in BY_RECORD_OR_POLICY.values()),
         *(decided_while_closed(*servers, role=role) for servers, role, _ in CLOSED.values()),
     ]
+    decisions.append(decided_during_rebuild(replace(DETACHED, super_read_only=False)))
     assert {row for decision in decisions for row in decision.rows} == set(Row)
 
 

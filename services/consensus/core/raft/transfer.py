@@ -7,8 +7,8 @@ within E in any case. A forced transfer is closed although lease holders have no
 steps. They may rely on the lease that they know, so the surrender then waits until it has expired.
 
 The core chooses the target of a transfer that names none. The app decides whether to start one, because it knows
-whether a recovery runs; it asks `TransferPolicy` periodically. No fence and no failover starts during a transfer, so one
-that began because the leader was not ready does not wait for running steps once the leader is ready again.
+whether a recovery runs; it asks `TransferPolicy` periodically. No fence and no failover starts during a transfer, so
+one that began because the leader was not ready does not wait for running steps once the leader is ready again.
 """
 
 from __future__ import annotations

@@ -32,6 +32,16 @@ def takes_writes(member: Member, _: DecisionInput) -> bool:
     return member.takes_writes
 
 
+def admits_writes(member: Member, _: DecisionInput) -> bool:
+    """It takes writes, or has only `read_only`, which exempts privileged accounts."""
+    return member.reading is not None and member.reading.admits_writes
+
+
+def waits_for_procedure(_: Member, known: DecisionInput) -> bool:
+    """A procedure is open, so its rejoin or its comparison, which begin with a fence, cannot start."""
+    return known.open is not None
+
+
 def is_read_only(member: Member, _: DecisionInput) -> bool:
     """It has `read_only`."""
     return member.is_read_only

@@ -119,6 +119,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
 
 WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.DEPOSED, DEPOSED, RESPONDS, [it.takes_writes], do.fence),
+    Rule(Row.UNFENCED, DEPOSED, RESPONDS, [it.admits_writes, it.waits_for_procedure], do.fence),
     Rule(Row.FENCE_LIFTED, FENCED + UNUSABLE, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.STARTED_WRITABLE, REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),

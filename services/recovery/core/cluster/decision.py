@@ -68,6 +68,7 @@ class Row(enum.Enum):
     DEBT_CANCELLED = enum.auto()
 
     DEPOSED = enum.auto()
+    UNFENCED = enum.auto()
     FENCE_LIFTED = enum.auto()
     STARTED_WRITABLE = enum.auto()
     FENCE_BYPASSED = enum.auto()

@@ -21,6 +21,7 @@ from services.shared.topology.role import Role
 
 _REASONS: Final = {
     Row.DEPOSED: "it takes writes, but has the role `{role}`",
+    Row.UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
     Row.FENCE_LIFTED: "it takes writes, but has the role `{role}`",
     Row.STARTED_WRITABLE: "it is a replica, and has started writable",
     Row.FENCE_BYPASSED: "privileged clients still write to this former primary",

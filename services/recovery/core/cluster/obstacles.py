@@ -75,7 +75,7 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
     """Decide about a call while another procedure is open: a fence runs beside it, and an outage cancels it."""
     is_own = running.failed == action.server and running.kind is action.kind
     is_due = (
-        instance_of(known.cluster.snapshot, action.server).takes_writes
+        instance_of(known.cluster.snapshot, action.server).admits_writes
         if action.is_fence
         else not is_own and _is_more_urgent(action, running, known)
     )

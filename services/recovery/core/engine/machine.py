@@ -193,7 +193,7 @@ class RecoveryMachine:
         return None if self._foreground else self._advance()
 
     def returned(self, snapshot: TopologySnapshot, now: datetime, former: Instance | None = None) -> Actions | None:
-        """Return the actions for a former primary that is writable again; None if it needs none now.
+        """Return the actions for a former primary that admits writes again; None if it needs none now.
 
         Args:
             former: The server as last read; None: the primary that this recovery replaces.

@@ -33,7 +33,7 @@ class LateFences:
         self._start_times: dict[InstanceKey, datetime] = {}
 
     def take_due(self, former: Instance | None) -> Command | None:
-        """Return the fence for a former primary that is writable again, and count it as begun; None: none is due.
+        """Return the fence for a former primary that admits writes again, and count it as begun; None: none is due.
 
         Args:
             former: The server as last read. None: the primary that this recovery replaces; the procedure waits for

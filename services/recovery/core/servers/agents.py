@@ -72,8 +72,7 @@ def port_rule_of(
     """
     if running_for is None:
         return PortRule.CLOSE if is_replaced or is_failing_over else PortRule.OPEN
-    binds_all = server.super_read_only or server.tx_read_only  # `read_only` exempts privileged accounts.
-    is_fenced = server.reading.last_check_valid and server.read_only and binds_all and not server.takes_writes
+    is_fenced = server.reading.last_check_valid and server.read_only and not server.admits_writes
     is_awaited = is_replaced and not is_fenced and running_for < _FENCED_WITHIN
     return PortRule.KEEP if is_failing_over or is_awaited else PortRule.OPEN
 
