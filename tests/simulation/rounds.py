@@ -130,6 +130,8 @@ async def _run_phases(fleet: Fleet) -> None:
     checker.statements.judge_promises(cluster)
     note_status(fleet)
     await Operator(fleet).repair()
+    if any(map(checker.lacks_semi_sync, fleet.clusters)):  # The last remedy may have attached a replica just now.
+        await settle(fleet, _QUIET_S)
     note_status(fleet)
     for published in (other for other in fleet.clusters if other.cluster_id):
         checker.check_whole(published)

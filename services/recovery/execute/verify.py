@@ -15,7 +15,7 @@ from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.instance import Instance
 
 _ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
-"""Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
+"""Recoveries that only read the primary. It may have a channel, and its commits may wait for the server to rejoin."""
 
 Read = Callable[[Instance], Awaitable[Instance]]
 
@@ -60,7 +60,7 @@ def _what_differs(state: Instance, command: VerifyCommand) -> str:
     source = command.recovery.source_after(state.key)
     if command.instance is not None and state.key == command.instance.key:
         alone = all(channel.source == source for channel in state.channels)  # Only a co-primary has one.
-        is_top = alone or command.recovery.kind.attaches
+        is_top = alone or command.recovery.kind in _ABOUT_ANOTHER_SERVER
         if command.writes_closed:
             return "" if is_top else f"{state.key} still has a source"
         return "" if is_top and state.read_only is False else f"{state.key} is not writable as a primary"

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 from primacy.recovery.v1 import health_pb2
 
 from services.consensus.api.convert import recovery_to_proto
+from services.consensus.core.state.commands import ClusterMember, Role
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.machine import RECOVERY_LEASE, Machine
 from services.ctl.failure import Exit
@@ -302,6 +303,7 @@ class Checker:
         for cluster in self._clusters:
             if machine.clusters.get(cluster.cluster_id).drain and not machine.journal.open_of(cluster.cluster_id):
                 self.violate(Violation.NOT_DRAINED, f"the drain of {cluster.name} outlives its switchover")
+            self._on_recorded(cluster, machine.clusters.get(cluster.cluster_id).members)
         for record in machine.journal.changed_since(since):
             self._record_count += 1
             if record.is_open:
@@ -313,6 +315,13 @@ class Checker:
         if self.is_runaway:
             self.violate(Violation.NOT_SETTLED, f"recoveries were recorded {self.most_records} times in one round")
         self._world.changed()
+
+    def _on_recorded(self, cluster: Cluster, members: Sequence[ClusterMember]) -> None:
+        """A promotion that is recorded while the primary is down was read in time, however briefly it was visible."""
+        promoted, primary = cluster.rightful, cluster.published
+        is_claimed = any(member.role is Role.CLAIMED and member.endpoint == str(promoted.key) for member in members)
+        if is_claimed and primary is not None and not primary.runs:
+            self._hidden.pop(promoted, None)
 
     def _on_published(self, entry: PublishedPrimary) -> None:
         endpoint = InstanceKey(entry.host, entry.port)
@@ -389,6 +398,9 @@ class Checker:
 
     # The end of the round.
 
+    def lacks_semi_sync(self, cluster: Cluster) -> bool:
+        return self._writers.lacks_semi_sync(cluster)
+
     def check_whole(self, cluster: Cluster) -> None:
         """After the remedies, the cluster is whole, lacks no write without a reason, and has its durability."""
         self.tally.count(Check.WHOLE_CLUSTER)
@@ -396,7 +408,8 @@ class Checker:
             self.violate(Violation.USELESS_REMEDY, f"after all remedies, {defects}")
         else:
             self._losses.on_continued(cluster, cluster.rightful)
-            self._writers.judge_settings(cluster)
+            if self.lacks_semi_sync(cluster):
+                self.violate(Violation.NOT_DURABLE, f"commits on {cluster.rightful} no longer wait for a replica")
 
     def finish(self) -> None:
         for cluster in self._clusters:

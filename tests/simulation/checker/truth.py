@@ -101,7 +101,11 @@ class Truth:
                 update(("down", server), not server.running)
                 update(("agent", server), is_linked and self.has_agent(server))
                 update(("writable", server), server.runs and server.admits(Account.APPLICATION))
-                if update(("managed", server), self.may_act_on(server) and server.runs) > _RECONCILE_S:
+                is_managed = self.may_act_on(server) and server.runs
+                update(("managed", server), is_managed)
+                # primacy changes no setting of a server that a person has promoted, until it is published.
+                awaits_adoption = server is cluster.rightful and cluster.published not in (None, server)
+                if update(("reconciled", server), is_managed and not awaits_adoption) > _RECONCILE_S:
                     self._noticed.add((server, server.process_id))
 
     def is_steady(self, server: Server, for_s: float) -> bool:

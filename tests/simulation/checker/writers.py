@@ -56,15 +56,15 @@ class Writers:
             self._judge_blocked_port(write)
             self._judge_reaction(cluster, write, len(lacking))
 
-    def judge_settings(self, cluster: Cluster) -> None:
-        """Require that a whole cluster has the durability that it had, or that was ordered."""
+    def lacks_semi_sync(self, cluster: Cluster) -> bool:
+        """Return whether a primary with a replica is without the durability that it had, or that was ordered."""
         primary, durability = cluster.rightful, self._truth.orders.policies[-1].durability
         is_configured = primary.option_file.replica_enabled and not durability and not cluster.touched
         has_replica = any(
             member.channel.receives_from(primary) and not member.channel.is_held_up for member in cluster.members
         )
-        if (cluster in self._strict_clusters or is_configured) and has_replica and not primary.variables.source_enabled:
-            self._truth.tally.violate(Violation.NOT_DURABLE, f"commits on {primary} no longer wait for a replica")
+        is_expected = cluster in self._strict_clusters or is_configured
+        return is_expected and has_replica and not primary.variables.source_enabled
 
     def _judge_reaction(self, cluster: Cluster, write: Write, lacking_count: int) -> None:
         truth, server = self._truth, write.server

@@ -203,6 +203,12 @@ def test_replica_that_still_follows_a_replaced_primary_rejoins() -> None:
     assert steps(advice("replica-not-receiving", UP, gone, left, role=Role.DEPOSED, about="b")) == ["server rejoin b"]
 
 
+def test_primary_is_not_advised_to_rejoin_because_of_its_co_primary() -> None:
+    top = replace(UP, channels=replica("p", source=A.key, io_state=ThreadState.OFF).channels, co_primary=True)
+    read_later = replace(A, executed_gtid_set=gtids(101), purged_gtid_set=gtids(101), co_primary=True)
+    assert steps(advice("replica-not-receiving", top, read_later, about="p")) == ["server replication start p"]
+
+
 def test_failed_transaction_may_be_skipped() -> None:
     failed = replica("a", io_state=ThreadState.ON, sql_state=ThreadState.OFF, sql_errno=1062)
     assert "; or `primacy server replication skip a:3306` gives up" in advice("replica-broken", UP, failed).text

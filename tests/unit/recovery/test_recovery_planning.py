@@ -62,13 +62,13 @@ def test_other_primary_takes_over_even_from_who_has_more() -> None:
 
 def test_pair_heals_when_the_dead_one_comes_back() -> None:
     promote = first(co(*pair({"read_only": True})), StepKind.PROMOTE)
-    assert promote.statements == ("SET GLOBAL read_only = OFF", "START REPLICA IO_THREAD")
+    assert promote.statements == ("SET GLOBAL read_only = OFF", "START REPLICA")
     assert promote.source == P
 
 
 def test_other_primary_that_took_writes_already_is_not_made_writable() -> None:
     promote = first(co(*pair()), StepKind.PROMOTE)
-    assert promote.statements == ("START REPLICA IO_THREAD",)
+    assert promote.statements == ("START REPLICA",)
 
 
 def test_other_primary_that_cannot_be_promoted_leaves_nobody() -> None:

@@ -263,7 +263,7 @@ def _of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInpu
 
 def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, known: DecisionInput) -> bool:
     """Return whether a start would not bring a replica up to date, while the primary could."""
-    if not known.cluster.is_led or channel.io_state is ThreadState.ON:
+    if not known.cluster.is_led or _is_primary(replica, known) or channel.io_state is ThreadState.ON:
         return False
     if known.cluster.role_of(source.key) in REPLACED:
         return True

@@ -75,10 +75,8 @@ def apply_received(instance: Instance, source: InstanceKey) -> Operations:
 
 
 def resume_replication(instance: Instance, source: InstanceKey) -> Operations:
-    """Return the operations that resume replication on a frozen replica after a recovery without a promotion."""
-    return (
-        StartReplica(Threads.BOTH if dialect_of(instance).mariadb else Threads.IO, channel_name_from(instance, source)),
-    )
+    """Return the operations that start both threads: a freeze stops the IO thread, and a rescue also the applier."""
+    return (StartReplica(channel=channel_name_from(instance, source)),)
 
 
 def remove_channels(instance: Instance) -> Operations:
