@@ -21,15 +21,15 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.procedures.reconcile import plan_reconcile
+from services.recovery.core.procedures.reconcile import outranks_copy, plan_reconcile
 from services.recovery.core.safety.durability import (
     absent_acknowledgers,
     is_disturbed,
     is_provisional,
     state_to_remember,
 )
-from services.recovery.core.steps.operations import SetSemiSync
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force
 from services.shared.runtime.clock import monotonic_s, utc_now
@@ -195,9 +195,9 @@ class DurabilityKeeper:
         if not (durability and self._is_copying(cluster_id) and self._may_change(known)):
             return
         if why_not_in_force(durability, known.primary, known.servers):
-            steps = plan_reconcile(await with_configuration(known, self._node.executor)).steps
-            if any(step.operations_of(SetSemiSync) and step.instance != copied for step in steps):
-                self._recoveries.preempt(cluster_id, f"the recovery of {known.failed}", promotes=True)
+            situation = await with_configuration(known, self._node.executor)
+            if self._is_copying(cluster_id) and outranks_copy(situation, copied):  # It may have ended meanwhile.
+                self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{known.failed}", promotes=True)
 
     def _may_change(self, situation: Situation) -> bool:
         return not self._node.policies.why_not_reconciled(situation.primary)

@@ -58,6 +58,7 @@ from services.recovery.core.procedures.changes.context import ChangeContext, aff
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
 from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.durability import failover_warnings, why_unattainable
 from services.recovery.core.safety.loss import unbound_warning
@@ -280,6 +281,7 @@ class Requests:
         self._node.require_may_act()
         epoch = self._require_epoch(cluster or str(instance), expected.epoch)
         server = self._instance(instance)
+        await self._wait_for_durability(self._state.cluster_of(cluster) or server.cluster_id, server.key)
         planned = await self.plan_rebuild(instance, cluster, primary_donor=primary_donor)
         if planned.refusal is not None:
             raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
@@ -291,6 +293,16 @@ class Requests:
         return await self._start(
             replace(recovery, options=RecoveryOptions(primary_donor=True)) if primary_donor else recovery, epoch
         )
+
+    async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey) -> None:
+        """Give a due reconciliation a moment to run: it would cancel the copy, which has deleted the data by then."""
+        deadline_s = monotonic_s() + HOUSEKEEPING_S
+        while monotonic_s() < deadline_s and (record := self._state.primaries.get(cluster_id)) is not None:
+            known = self._node.situation(record.endpoint, automatic=True)
+            if not outranks_copy(known, copied) or self._policies.why_not_reconciled(known.primary):
+                break
+            await asyncio.sleep(_READ_AGAIN_S)
+        await self._recoveries.wait_for_housekeeping(cluster_id, deadline_s - monotonic_s())
 
     async def plan_rebuild(self, instance: InstanceKey, cluster: str, *, primary_donor: bool = False) -> Plan:
         """Return the plan that `start_rebuild` would use; changes nothing."""

@@ -22,6 +22,7 @@ from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, step_on
+from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.reconcile import option_file_lines
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
@@ -119,6 +120,19 @@ def switches(plan: Plan) -> list[tuple[str, bool | None]]:
 
 def reconciled(cluster: Cluster, *servers: Instance) -> Plan:
     return planned(*servers, kind=RecoveryKind.RECONCILE, cluster=cluster)
+
+
+@pytest.mark.parametrize(
+    ("waits", "others", "is_held"), [(OFF, [live("a")], True), (WAITS, [live("a")], False), (OFF, [], False)]
+)
+def test_automatic_rebuild_does_not_begin_before_a_reconciliation_that_would_cancel_it(
+    waits: SemiSync, others: list[Instance], is_held: bool
+) -> None:
+    servers = primary(reading=READ, semi_sync=waits), live("b", semi_sync=OFF), *others
+    cluster = cluster_of(*servers, policy=Policy(durability=Durability.STRICT))
+    situation = Situation(cluster, key("b"), NOW, RecoveryKind.REBUILD, target=P, automatic=True)
+
+    assert plan_rebuild(situation).refusal_reason == (f"the durability of {P} is reconciled first" if is_held else "")
 
 
 def test_commits_always_have_a_replica_while_the_settings_change() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -13,6 +14,7 @@ from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
+from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
@@ -157,6 +159,8 @@ def plan_rebuild(situation: Situation) -> Plan:
     server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
     if obstacle := _why_needed(server, primary, situation) or why_not_attach(server, primary, situation):
         return refused(situation, (), *obstacle)
+    if situation.automatic and outranks_copy(replace(situation, failed=primary.key), server.key):
+        return refused(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")
 
     clones = is_cloned(dialect_of(server), situation.policy)
     if not clones and not situation.rebuild_hook:

@@ -7,6 +7,7 @@ Every state in between is safe, and a failover cancels it without waiting for a 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -37,10 +38,11 @@ from services.recovery.core.steps.operations import (
     Threads,
     dialect_of,
 )
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back, why_not_in_force
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
 _TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1), timedelta(seconds=9))
@@ -100,6 +102,18 @@ def plan_reconcile(situation: Situation) -> Plan:
     if not situation.cluster.remembered.strict and (obstacle := why_unattainable(situation)):
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
     return situation.plan(primary.key, (step for step in _steps(situation) if step.operations), NO_PROMOTION)
+
+
+def outranks_copy(situation: Situation, copied: InstanceKey) -> bool:
+    """Return whether commits depend on a reconciliation that is possible while a server is detached for a copy.
+
+    A copy may take hours. So it does not begin before that reconciliation, and is cancelled for it.
+    """
+    primary, durability = situation.primary, situation.policy.durability
+    if durability is None or primary.downtime or not why_not_in_force(durability, primary, situation.servers):
+        return False
+    detached = situation.with_readings([replace(instance_of(situation.snapshot, copied), channels=())])
+    return any(step.operations_of(SetSemiSync) for step in plan_reconcile(detached).steps)
 
 
 def _goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
