@@ -27,16 +27,21 @@ from lab.stores import find_program
 
 _EXAMPLE: Final = Path(__file__).parents[1] / "examples/rebuild/mariadb-backup.sh"
 _SUITES: Final = {"10.11": "bookworm", "11.8": "trixie"}
+_SYSTEMCTL: Final = """case $1 in
+set-environment) echo "${2#MYSQLD_OPTS=}" >options ;;
+unset-environment) : >options ;;
+*) touch options $1; while [ -e $1 ]; do sleep 0.05; done ;;
+esac"""
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseHost:
-    """A server as its host sees it; `start` must start it read-only."""
+    """A server as its host sees it; `start` takes further server options, and must start it read-only."""
 
     data: Path
     root: Account
     stop: Callable[[], Awaitable[None]]
-    start: Callable[[], Awaitable[None]]
+    start: Callable[..., Awaitable[None]]
 
 
 @contextlib.asynccontextmanager
@@ -86,10 +91,12 @@ async def _run_example(directory: Path, server: DatabaseHost, donor: DatabaseHos
     output = asyncio.create_task(script.communicate())
     try:
         while not (await asyncio.wait([output], timeout=0.05))[0]:
-            for name, action in (("stop", server.stop), ("start", server.start)):
-                if (request := directory / "server" / name).exists():
-                    await action()
-                    request.unlink()
+            if (request := directory / "server/stop").exists():
+                await server.stop()
+                request.unlink()
+            if (request := directory / "server/start").exists():
+                await server.start(*(directory / "server/options").read_text().split())
+                request.unlink()
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(script.pid, signal.SIGKILL)
@@ -104,7 +111,7 @@ def _install(directory: Path, host: DatabaseHost, programs: dict[str, str]) -> N
     for name, command in programs.items():
         options = "" if name == "mbstream" else f"--defaults-file={directory}/my.cnf"
         _write_program(directory / name, f'exec {command} {options} "$@"')
-    _write_program(directory / "systemctl", f"cd {directory}; touch $1; while [ -e $1 ]; do sleep 0.05; done")
+    _write_program(directory / "systemctl", f"cd {directory}\n{_SYSTEMCTL}")
 
 
 def _write_program(path: Path, script: str) -> None:

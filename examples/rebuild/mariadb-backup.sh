@@ -30,14 +30,18 @@ state=$(tr , '\n' <<<"$history,$position" | tac | awk -F- 'NF && !seen[$1, $2]++
 [[ $state$position =~ ^[0-9,-]*$ ]] || fail "unexpected GTIDs from $donor: $state"
 
 # In its own session, so that the server is started again even if this hook is killed. Keys and certificates stay.
+# read_only does not bind privileged clients, so this one start has a further option. The unit must not set MYSQLD_OPTS.
 on "$server" "cat >$copy.sh" <<SCRIPT
 chown -R --reference=$data $copy
 systemctl stop mariadb
 find $data/ -mindepth 1 -maxdepth 1 ! -name '*.pem' ! -name lost+found -exec rm -rf {} +
 mv $copy/* $data/
 sync -f $data
+trap 'systemctl unset-environment MYSQLD_OPTS' EXIT
+systemctl set-environment MYSQLD_OPTS=--transaction-read-only
 systemctl start mariadb
-mariadb -e "RESET MASTER; SET GLOBAL gtid_binlog_state = '$state'; SET GLOBAL gtid_slave_pos = '$position'"
+mariadb -e "SET SESSION TRANSACTION READ WRITE; RESET MASTER;
+  SET GLOBAL gtid_binlog_state = '$state'; SET GLOBAL gtid_slave_pos = '$position'"
 rm -r $copy $copy.sh
 SCRIPT
 on "$server" "setsid --wait sh -e $copy.sh"

@@ -29,10 +29,13 @@ class Witness(Protocol):
     def before_copy(self, server: Server, copy: Data) -> None: ...
 
 
-async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) -> str:
+async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness, *, binds_all: bool = False) -> str:
     """Replace all data of a server with that of a donor, and restart it read-only; return why that failed, if it did.
 
     A copy that fails leaves the server without data.
+
+    Args:
+        binds_all: It restarts with `tx_read_only`, too.
     """
     world, donor = server.world, server.world.server_at(donor_key)
     if donor is None or not donor.runs or not server.runs or not world.is_open(server.host, donor.host):
@@ -54,14 +57,18 @@ async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) ->
     if was_running:
         await asyncio.sleep(_COPY_S / 4)
         server.start()
-        server.variables.read_only = True
+        server.variables.read_only, server.variables.tx_read_only = True, binds_all
     return "the copy was interrupted" if has_failed else ""
 
 
 class RebuildHook(hook_pb2_grpc.HookServiceServicer):
-    """Copies the donor that an event names. Other events only appear in the timeline."""
+    """Copies the donor that an event names. Other events only appear in the timeline.
 
-    def __init__(self, world: World, witness: Witness) -> None:
+    It starts MariaDB with `tx_read_only`, as the example hook does, unless it `is_careless`.
+    """
+
+    def __init__(self, world: World, witness: Witness, *, is_careless: bool) -> None:
+        self._is_careless = is_careless
         self._world = world
         self._witness = witness
 
@@ -72,7 +79,8 @@ class RebuildHook(hook_pb2_grpc.HookServiceServicer):
         server = self._world.server_at(InstanceKey.parse(request.event.instance))
         assert server is not None
         self._world.operations[server.host].append(f"hook: copy of {request.event.donor}")
-        copying = self._world.spawn(copy_data(server, InstanceKey.parse(request.event.donor), self._witness))
+        donor, binds_all = InstanceKey.parse(request.event.donor), server.release.mariadb and not self._is_careless
+        copying = self._world.spawn(copy_data(server, donor, self._witness, binds_all=binds_all))
         if problem := await asyncio.shield(copying):
             await context.abort(grpc.StatusCode.INTERNAL, problem)
         return hook_pb2.RunHookResponse()

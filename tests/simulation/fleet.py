@@ -183,7 +183,7 @@ class Fleet:
     def _serve_rebuild_hook(self) -> None:
         host = REBUILD_HOOK.partition(":")[0]
         self.world.sites[host] = "office"
-        hook = RebuildHook(self.world, self.checker)
+        hook = RebuildHook(self.world, self.checker, is_careless=self.scenario.has_careless_hook)
         api = Api("", {}, (), lambda server: hook_pb2_grpc.add_HookServiceServicer_to_server(hook, server))
         self.installation.process_on(host).serve(REBUILD_HOOK, api)
 

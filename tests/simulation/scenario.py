@@ -211,6 +211,8 @@ class Scenario:
         outlasts_repairs: A fault without a length ends only when primacy owes no repair.
         node_count: 3, or 1 in dc3; a round then costs a third.
         has_failover_hook: The nodes call a hook after each failover.
+        has_careless_hook: The rebuild hook starts MariaDB with only `read_only`. No seed draws it: that breaks the
+            contract of the hook, and the first write of a privileged client fails the rebuild.
         has_known_routers: The nodes know the routers, and wait for them in a promotion.
         brake: The setting `brake.recoveries`; 0 = its default.
         has_drop_in: Servers with an agent ask for a rewind before they start, and are restarted if it kills them.
@@ -239,6 +241,7 @@ class Scenario:
     has_known_routers: bool = False
     brake: int = 0
     has_drop_in: bool = False
+    has_careless_hook: bool = False
 
     @property
     def has_other_cluster(self) -> bool:

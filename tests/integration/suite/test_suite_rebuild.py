@@ -88,9 +88,10 @@ async def managed(
     def host_at(endpoint: str) -> DatabaseHost:
         server = servers[endpoint]
 
-        async def start_copy() -> None:
-            await server.start("--read-only")
-            await server.execute("SET sql_log_bin = 0", *damage)
+        async def start_copy(*options: str) -> None:
+            await server.start("--read-only", *options)
+            assert await server.query("SELECT @@GLOBAL.tx_read_only AS binds_all") == [{"binds_all": 1}]
+            await server.execute("SET SESSION TRANSACTION READ WRITE", "SET sql_log_bin = 0", *damage)
 
         return DatabaseHost(server.data, credentials.root, server.shutdown, start_copy)
 
