@@ -146,6 +146,16 @@ class Cluster:
         is_filtered = any(member.has_filter for member in self.members)
         return {row for row in rows - imported if not (is_filtered and is_report(row))}
 
+    def has_started_as_primary(self, replica: Server) -> bool:
+        """Return whether a replica has started writable and without a channel, and has writes that the primary lacks.
+
+        No reading distinguishes it from one that a person has promoted.
+        """
+        if replica.data.channel is not None or replica in (self.rightful, *self.replaced, *self.strays):
+            return False
+        writes = (self.writes[row] for row in self.own_rows(replica) & self.writes.keys())
+        return any(write.server is replica and write.is_after_restart for write in writes)
+
     def has_diverged(self, replica: Server) -> bool:
         """Return whether a member has or has received a transaction that the primary lacks, and does not import."""
         received = (relayed.transaction for relayed in replica.data.relay_log)

@@ -497,7 +497,7 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
     assert_whole(fleet, [p])
 
 
-@case(READ_ONLY, Row.SILENT_AT_SETBACK)
+@case(replace(READ_ONLY, fleet_policy="--replica-wait 8s"), Row.SILENT_REPLICA, Row.SILENT_AT_SETBACK)
 async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await run(fleet, f"server replication stop {r1.key}")
@@ -509,7 +509,10 @@ async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Flee
     p.data, p.has_lost_data = snapshot, True
     await inject(fleet, Action.KILL, p, 1)
     await run(fleet, f"server downtime end {p.key}")
-    await wait(fleet, 6)
+    await wait(fleet, 3)
+    has_waited = p.variables.read_only
+    await wait(fleet, 8)
+    assert (has_waited, p.variables.read_only) == (True, False)
     await run(fleet, f"server replication start {r1.key}")
     r2.start()
     await run(fleet, f"acknowledge --setback {p.key} --reason lost")

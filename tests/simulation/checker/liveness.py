@@ -210,11 +210,10 @@ class Liveness:
         return None
 
     def _has_rival(self, cluster: Cluster) -> bool:
-        """Return whether a person has left a server in a state about which only a person can decide."""
+        """Return whether a server is in a state about which only a person can decide."""
         branches = any(not other.cluster_id and other.members for other in self._truth.clusters)
-        return branches or any(
-            member.data.channel is None or member.origin is Origin.PERSON for member in cluster.touched
-        )
+        is_changed = any(member.data.channel is None or member.origin is Origin.PERSON for member in cluster.touched)
+        return branches or is_changed or any(map(cluster.has_started_as_primary, cluster.members))
 
     def _owed_by_primary(self, cluster: Cluster, primary: Server) -> _Debt | None:
         truth = self._truth

@@ -28,7 +28,7 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
-from services.shared.registry.policy import Durability, Mode, Policy
+from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance, Setback
@@ -430,6 +430,19 @@ def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> N
     assert (decision.procedure, decision.waits[0].row) == (None, Row.SILENT_REPLICA)
     writable = decided(replace(emptied, read_only=False), replace(A, reading=UNREADABLE), record=record)
     assert (started(writable), writable.notes) == ((Row.WRITES_WITHOUT_DATA, FENCE, "p"), [])
+
+
+@pytest.mark.parametrize(
+    ("loss_rule", "age_s", "waits"),
+    [(LossRule.LOSSLESS, 3600, True), (LossRule.AVAILABILITY_FIRST, 0, True), (LossRule.AVAILABILITY_FIRST, 61, False)],
+)
+def test_primary_without_its_tail_waits_for_one_silent_replica_as_a_failover_would(
+    loss_rule: LossRule, age_s: int, waits: bool
+) -> None:
+    setback = Setback(utc_now() - timedelta(seconds=age_s), f"{uuid(1)}:101")
+    set_back = replace(READ_ONLY, setback=setback, **RESTARTED)
+    decision = decided(set_back, replace(A, reading=UNREADABLE), B, loss_rule=loss_rule)
+    assert (Row.SILENT_REPLICA in decision.rows, Row.SILENT_AT_SETBACK in decision.rows) == (waits, not waits)
 
 
 def test_rebuild_needs_the_policy() -> None:

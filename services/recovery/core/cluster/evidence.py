@@ -11,8 +11,9 @@ from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltere
 from services.recovery.core.servers.positions import common, executed, parsed, received, received_position, without
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.gtid import GtidSet
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
-from services.shared.topology.process import started_after
+from services.shared.topology.process import start_time, started_after
 from services.shared.topology.role import Role
 
 # Failures.
@@ -165,7 +166,8 @@ def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
 def unreachable_replicas(known: DecisionInput) -> list[Member]:
     """Return the silent replicas that may have what the primary has lost.
 
-    It has lost recorded transactions, or later ones while no replica at all can be compared with it.
+    Reopening it gives that up, so it waits as a failover would. Only a loss rule that puts availability first ends the
+    wait, and only if the primary has kept its recorded transactions, and another replica can be compared with it.
     """
     primary = known.primary
     if primary.reading is None or primary.state is not State.LOST_DATA:
@@ -175,7 +177,16 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
         other for other in known.cluster.others if other.role in (Role.REPLICA, Role.LEFT) or other.record.skipped
     ]
     silent = [replica for replica in replicas if replica.is_absent]
-    return silent if len(silent) == len(replicas) or lost_of_record(primary.record, primary.reading) else []
+    may_give_up = len(silent) < len(replicas) and not lost_of_record(primary.record, primary.reading)
+    return [] if may_give_up and _has_waited_for_replicas(primary.reading, known) else silent
+
+
+def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
+    """Return whether availability comes first, and `replica_wait` has passed since a primary returned set back."""
+    policy, setback = known.cluster.policy, primary.setback
+    if policy.loss_rule is not LossRule.AVAILABILITY_FIRST or setback is None:
+        return False
+    return known.now >= max(setback.detect_time, start_time(primary) or setback.detect_time) + policy.replica_wait
 
 
 def is_compared_with_all(known: DecisionInput) -> bool:
