@@ -90,6 +90,8 @@ class Checker:
         """Servers that a rebuild has begun to change, until it attaches them."""
         self._hidden: dict[Server, bool] = {}
         """Servers that a person has promoted, and that are not published; True: no node could read it in time."""
+        self._recorded: set[Server] = set()
+        """Those that the record has had as `claimed` or `rival` since a time when the primary was down."""
 
     @property
     def is_runaway(self) -> bool:
@@ -242,7 +244,8 @@ class Checker:
             del self._hidden[promoted]
         elif primary.runs and truth.may_act_on(primary):
             self._hidden[promoted] |= not is_visible
-            if self._hidden[promoted] and primary.admits(Account.APPLICATION):
+            is_fence_due = promoted in self._recorded and primary.origin is Origin.START
+            if self._hidden[promoted] and primary.admits(Account.APPLICATION) and not is_fence_due:
                 del self._hidden[promoted]
                 cluster.promote_by_sql(primary)
 
@@ -317,11 +320,12 @@ class Checker:
         self._world.changed()
 
     def _on_recorded(self, cluster: Cluster, members: Sequence[ClusterMember]) -> None:
-        """A promotion that is recorded while the primary is down was read in time, however briefly it was visible."""
         promoted, primary = cluster.rightful, cluster.published
-        is_claimed = any(member.role is Role.CLAIMED and member.endpoint == str(promoted.key) for member in members)
-        if is_claimed and primary is not None and not primary.runs:
-            self._hidden.pop(promoted, None)
+        contenders = {member.endpoint for member in members if member.role in (Role.CLAIMED, Role.RIVAL)}
+        if str(promoted.key) not in contenders:
+            self._recorded.discard(promoted)
+        elif primary is not None and not primary.running:
+            self._recorded.add(promoted)
 
     def _on_published(self, entry: PublishedPrimary) -> None:
         endpoint = InstanceKey(entry.host, entry.port)
