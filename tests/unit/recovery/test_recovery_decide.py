@@ -129,6 +129,13 @@ PROCEDURES = {
     "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
     "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
     "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.RETURNED, RecoveryKind.REJOIN, "a")),
+    "deposed with only read_only, while the primary is down": (
+        (DEAD, replace(DETACHED, super_read_only=False), ORPHAN), Role.DEPOSED, (Row.UNFENCED, FENCE, "a"),
+    ),
+    "deposed with only read_only, while the primary is read-only": (
+        (READ_ONLY, replace(DETACHED, super_read_only=False)), Role.DEPOSED, (Row.UNFENCED, FENCE, "a"),
+    ),
+    "deposed and fenced, while the primary is read-only": ((READ_ONLY, DETACHED), Role.DEPOSED, None),
     "deposed, with more": ((UP, BRANCHED), Role.DEPOSED, (Row.NOT_COMPARED, FENCE, "a")),
     "fenced, and writable again": ((UP, BY_HAND), Role.FENCED, (Row.FENCE_LIFTED, FENCE, "a")),
     "half copied and writable": ((UP, BY_HAND), Role.COPYING, (Row.FENCE_LIFTED, FENCE, "a")),

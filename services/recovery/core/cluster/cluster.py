@@ -242,6 +242,11 @@ class Cluster:
         """Whether the primary is in place, by a reading that counts."""
         return self.primary is not None and self.primary.reading is not None and self.is_in_place(self.primary.reading)
 
+    @property
+    def is_repairable(self) -> bool:
+        """Whether members may be compared with the primary and attached: it is in place, and no member is `claimed`."""
+        return self.is_led and not self.with_role(Role.CLAIMED)
+
     # Standbys, and servers that are never promoted.
 
     @cached_property

@@ -37,9 +37,10 @@ def admits_writes(member: Member, _: DecisionInput) -> bool:
     return member.reading is not None and member.reading.admits_writes
 
 
-def waits_for_procedure(_: Member, known: DecisionInput) -> bool:
-    """A procedure is open, so its rejoin or its comparison, which begin with a fence, cannot start."""
-    return known.open is not None
+def repairs_wait(_: Member, known: DecisionInput) -> bool:
+    """No repair can fence it now: a procedure is open, the primary is not in place, or a member is `claimed`."""
+    is_judged = known.primary.state is not State.UNREAD  # Its reading is due, and lets one fence also compare.
+    return known.open is not None or (is_judged and not known.cluster.is_repairable)
 
 
 def is_read_only(member: Member, _: DecisionInput) -> bool:

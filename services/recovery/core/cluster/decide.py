@@ -119,7 +119,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
 
 WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.DEPOSED, DEPOSED, RESPONDS, [it.takes_writes], do.fence),
-    Rule(Row.UNFENCED, DEPOSED, RESPONDS, [it.admits_writes, it.waits_for_procedure], do.fence),
+    Rule(Row.UNFENCED, DEPOSED, RESPONDS, [it.admits_writes, it.repairs_wait], do.fence),
     Rule(Row.FENCE_LIFTED, FENCED + UNUSABLE, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.STARTED_WRITABLE, REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
@@ -245,7 +245,7 @@ def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
     cluster, primary = known.cluster, known.primary
     yield from _calls_of(WRITERS, cluster.others, known)
     yield from _calls_of(OF_PRIMARY, [primary], known)
-    if not cluster.is_led or cluster.with_role(Role.CLAIMED):
+    if not cluster.is_repairable:
         return
     yield from upstream_calls(known)
     repairs = list(_calls_of(REPAIRS, cluster.others, known))
