@@ -198,7 +198,7 @@ _FORMER: Final = (
     Mutant(
         "port-opens-at-read-only",
         "services.recovery.core.servers.agents:port_rule_of",
-        " and binds_all",
+        " and not server.admits_writes",
         "",
         Family.RETURN_OF_PRIMARY,
         lambda scenario: (
