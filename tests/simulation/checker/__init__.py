@@ -125,6 +125,7 @@ class Checker:
         for cluster in self._clusters:
             if not self.open_recoveries and (primary := cluster.published) is not None:
                 cluster.replaced -= {server for server in cluster.replaced if server.channel.receives_from(primary)}
+                self._writers.observe_replicas(primary)
             self._end_hidden_promotion(cluster)
             self._promotions.observe(cluster)
             self._gates.observe(cluster)

@@ -41,6 +41,12 @@ class Writers:
     def on_attached_or_opened(self, server: Server) -> None:
         self._blocked.pop(server, None)
 
+    def observe_replicas(self, primary: Server) -> None:
+        """Expect no blocked port of a server that was fenced and replicates through the channel that it has kept."""
+        for server in list(self._blocked):
+            if server.origin is Origin.PRIMACY and server.variables.read_only and server.channel.receives_from(primary):
+                self.on_attached_or_opened(server)
+
     def judge(self, cluster: Cluster, write: Write, *, may_write: bool) -> None:
         """Judge a write; `may_write`: its server is the primary, or primacy is promoting it."""
         server, now_s = write.server, self._truth.world.now_s
