@@ -18,9 +18,10 @@ from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
+from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
-from services.shared.mysql.extra_transactions import Unknown, compare, skipped_writes, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import Same, Unknown, compare, skipped_writes, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -198,6 +199,10 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     elif recovery.kind.attaches and recovery.state.promoted:
         attached = subject.with_data_of_primary() if run.is_done(StepKind.COMPARE) else subject
         yield replace(attached, role=Role.REPLICA, process=server.process, stop_cause=None)
+    elif run.is_done(StepKind.COMPARE):
+        # A donor can return what the copy was to remove. As `left`, the server would then be taken for a rival.
+        if not server.channels_in_use and own_transactions(server, run.successor) != Same():
+            yield replace(subject.with_data_of_primary(), role=Role.DIVERGED)
     elif recovery.change is not None:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
