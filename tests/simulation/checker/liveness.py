@@ -223,7 +223,10 @@ class Liveness:
         if not (is_sound and self._is_routed(cluster, primary) and self._can_commit(cluster, primary, cluster.members)):
             return None
         if not primary.admits(Account.APPLICATION):
-            others = [member for member in cluster.members if member is not primary and not member.is_gone]
+            # Only a person may give up what a server that is gone can have, if the policy limits the loss.
+            needs_all = not (primary.flushes or truth.is_unlimited())
+            ignored = cluster.forgotten if needs_all else {member for member in cluster.members if member.is_gone}
+            others = [member for member in cluster.members if member is not primary and member not in ignored]
             is_certain = all(map(self._works, others)) or (primary.origin is Origin.START and primary.flushes)
             is_certain &= primary.origin is not Origin.START or truth.orders.policies[0].reopen_restarted_primary
             if not is_certain or any(member.has_lost_data or member.origin is Origin.PERSON for member in others):

@@ -452,6 +452,29 @@ def test_primary_without_its_tail_waits_for_one_silent_replica_as_a_failover_wou
     assert (Row.SILENT_REPLICA in decision.rows, Row.SILENT_AT_SETBACK in decision.rows) == (waits, not waits)
 
 
+@pytest.mark.parametrize(
+    ("loss_rule", "sync_binlog", "waits"),
+    [
+        (LossRule.LOSSLESS, 0, True),
+        (LossRule.LOSSLESS, None, True),
+        (LossRule.BOUNDED, 0, True),
+        (LossRule.LOSSLESS, 1, False),
+        (LossRule.AVAILABILITY_FIRST, 0, False),
+    ],
+)
+def test_unsynced_primary_waits_for_a_silent_replica_after_any_restart_if_the_loss_is_limited(
+    loss_rule: LossRule, sync_binlog: int | None, waits: bool
+) -> None:
+    restarted = replace(READ_ONLY, settings=ServerSettings(sync_binlog=sync_binlog, flush_log_at_commit=1), **RESTARTED)
+    writable, silent = replace(restarted, read_only=False, super_read_only=False), replace(A, reading=UNREADABLE)
+    reopening, fence = (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"), (Row.WRITES_WITHOUT_DATA, FENCE, "p")
+    decision = decided(restarted, silent, B, loss_rule=loss_rule)
+    assert started(decision) == (None if waits else reopening)
+    assert [wait.row for wait in decision.waits] == ([Row.SILENT_REPLICA] if waits else [])
+    assert started(decided(writable, silent, B, loss_rule=loss_rule)) == (fence if waits else None)
+    assert started(decided(restarted, A, B, loss_rule=loss_rule)) == reopening
+
+
 def test_rebuild_needs_the_policy() -> None:
     servers = UP, replace(DETACHED, executed_gtid_set=AHEAD)
     assert "`primacy server rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.advice.text

@@ -415,7 +415,7 @@ def is_behind_member(_: Member, known: DecisionInput) -> bool:
 
 
 def may_be_behind_silent_replica(_: Member, known: DecisionInput) -> bool:
-    """A replica that does not respond may have transactions that it has lost."""
+    """A silent replica may have what it has lost: in a setback or, if losses are limited, for lack of a flush."""
     return bool(evidence.unreachable_replicas(known))
 
 

@@ -62,7 +62,7 @@ REPLICAS, CONTENDERS = REPLICA + LEFT, CLAIMED + RIVAL
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
 SAME, UNCONFIRMED, RESTARTED = (State.SAME_PROCESS,), (State.UNCONFIRMED,), (State.RESTARTED,)
-LOST_DATA, OTHER_SERVER, SILENT = (State.LOST_DATA,), (State.OTHER_SERVER,), (State.SILENT,)
+OTHER_SERVER, SILENT = (State.OTHER_SERVER,), (State.SILENT,)
 RESPONDS, ANY = SAME + UNCONFIRMED + NEW_PROCESS, tuple(State)
 
 PUBLICATIONS: Final[Sequence[Rule[None]]] = (
@@ -137,7 +137,7 @@ OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.NO_REPLICA, PRIMARY, ANY, [it.needs_manual_promotion], do.advise_adoption),
     Rule(Row.OTHER_SERVER, PRIMARY, OTHER_SERVER, [], do.fail_over),
     Rule(Row.LOST_DATA, PRIMARY, NEW_PROCESS, [it.is_behind_member], do.fail_over),
-    Rule(Row.SILENT_REPLICA, PRIMARY, LOST_DATA, [it.may_be_behind_silent_replica], do.advise_start),
+    Rule(Row.SILENT_REPLICA, PRIMARY, NEW_PROCESS, [it.may_be_behind_silent_replica], do.advise_start),
     Rule(Row.FAILED, PRIMARY, ANY, [it.has_failed], do.follow_findings),
     Rule(Row.WRITES_CLOSED, PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
     Rule(Row.REOPEN, PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen),

@@ -137,7 +137,8 @@ def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Actio
 
 def _loss(known: DecisionInput) -> str:
     lost = evidence.lost_in_restart(known)
-    return f"{known.primary.key} has lost transactions" + (f" in a restart ({lost})" if lost else "")
+    verb = "has lost" if lost or known.primary.state is State.LOST_DATA else "may have lost"
+    return f"{known.primary.key} {verb} transactions" + (f" in a restart ({lost})" if lost else "")
 
 
 def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:

@@ -7,6 +7,7 @@ from services.recovery.core.cluster.decision import DecisionInput
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
 from services.recovery.core.servers.positions import common, executed, parsed, received, received_position, without
 from services.recovery.core.servers.replicate_from import has_filters
@@ -170,7 +171,7 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
     wait, and only if the primary has kept its recorded transactions, and another replica can be compared with it.
     """
     primary = known.primary
-    if primary.reading is None or primary.state is not State.LOST_DATA:
+    if primary.reading is None or not (primary.state is State.LOST_DATA or _may_have_lost_unseen(known)):
         return []
     # A member that has skipped a write is `diverged`, but has received everything else.
     replicas = [
@@ -179,6 +180,17 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
     silent = [replica for replica in replicas if replica.is_absent]
     may_give_up = len(silent) < len(replicas) and not lost_of_record(primary.record, primary.reading)
     return [] if may_give_up and _has_waited_for_replicas(primary.reading, known) else silent
+
+
+def _may_have_lost_unseen(known: DecisionInput) -> bool:
+    """Return whether a restart may have removed commits that no node has read, and the loss rule forbids that.
+
+    The length of a silence excuses no replica: one that no node reaches can still receive and acknowledge.
+    """
+    reading = known.primary.reading
+    if reading is None or reading.group is not None or not known.primary.has_restarted:
+        return False
+    return known.cluster.policy.loss_rule is not LossRule.AVAILABILITY_FIRST and not flushes_each_commit(reading)
 
 
 def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:

@@ -139,7 +139,11 @@ def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tupl
     names = ", ".join(str(server.key) for server in replicas)
     start = Advice.of(*map(_start, replicas))
     forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="what only that server has"))
-    return f"{primary.key} has restarted without transactions that it had, and {names} may have them", start | forget
+    if primary.state is State.LOST_DATA:
+        reason = f"{primary.key} has restarted without transactions that it had, and {names} may have them"
+    else:
+        reason = f"{primary.key} has restarted and does not flush each commit, so it may lack what {names} received"
+    return reason, start | forget
 
 
 def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
