@@ -236,7 +236,7 @@ class Sites:
         if servers:
             await eventually(
                 are_known,
-                within=30,
+                within=_START_S,
                 retry_on=NodeUnavailable,
                 message=lambda: "".join(server.agent.log for server in servers),
             )

@@ -239,6 +239,10 @@ class Checker:
         await self.forbid(Violation.NOT_SETTLED, unsettled, _SETTLE_S)
         await self.forbid(Violation.TWO_WRITERS, writers)
 
+    async def check_recoveries_end(self) -> None:
+        """No recovery keeps running; an automatic rebuild may start after the cluster has settled."""
+        await self.forbid(Violation.NOT_SETTLED, self._read_recoveries, _SETTLE_S)
+
     def check_promotions(self, *, was_healthy: bool) -> None:
         """Every promotion was allowed and necessary."""
         plan = self.outcome.plan
@@ -263,8 +267,7 @@ class Checker:
             assert primary is await self._sites.primary()
             return writes, rows
 
-        # An automatic rebuild may have started after the cluster had settled.
-        await self.forbid(Violation.NOT_SETTLED, self._read_recoveries, _SETTLE_S)
+        await self.check_recoveries_end()
         writes, rows = await eventually(read, within=3 * _SETTLE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
         lost = [write for write in writes if write.row not in rows and write.row not in history.lost_rows]
         history.lost_rows.update(write.row for write in lost)
@@ -321,7 +324,8 @@ class Checker:
 
     def _record(self, recovery: recovery_pb2.Recovery, title: str) -> None:
         end_time = recovery.end_time.ToNanoseconds() / 1e9
-        event = f"{title}: {recovery_pb2.Recovery.State.Name(recovery.state).removeprefix('STATE_')} {recovery.error}"
+        state = recovery_pb2.Recovery.State.Name(recovery.state).removeprefix("STATE_")
+        event = f"{title}: {state} {recovery.error}".rstrip()
         if recovery.epoch and recovery.successor and recovery.successor != recovery.instance:
             promotion = Promotion(
                 recovery.instance,
@@ -337,7 +341,7 @@ class Checker:
             self.outcome.promotion_count += 1
             if not promotion.loss_limit:
                 self.outcome.checked.add("no loss")
-            event += f"promoted {promotion.new_primary}, loss at most {promotion.loss_limit}: {recovery.loss.proof}"
+            event += f"; promoted {promotion.new_primary}, loss at most {promotion.loss_limit}: {recovery.loss.proof}"
         for step in recovery.steps:
             if step.kind == recovery_pb2.STEP_KIND_RESCUE or "agent" in step.outcome + step.error:
                 event += f"; [{step.outcome} {step.error}]"

@@ -43,14 +43,19 @@ async def _run_remedy(sites: Sites, checker: Checker, finding: analysis_pb2.Find
 
 
 async def restore(sites: Sites, checker: Checker) -> bool:
-    """Clone the servers that do not replicate or have other rows; return whether the cluster is complete again."""
+    """Clone the servers that do not replicate or have other rows; return whether the cluster is complete again.
+
+    The operator lets each recovery end first: it may repair a server, and declarations are refused while it runs.
+    """
+    await checker.check_recoveries_end()
     primary = await sites.primary()
     sites.direct.address = primary.host.address
+    await sites.command(f"adopt {primary} --accept-loss")  # Beside a rival, a restarted primary is fenced again.
+    await checker.check_recoveries_end()
     replicas = [server for server in sites.servers if server is not primary]
     broken = [replica for replica in replicas if not await _is_intact(replica, primary)]
     semi_sync = f"rpl_semi_sync_{'master' if primary.mariadb else 'source'}_enabled"
     changed = set(broken)
-    await sites.command(f"adopt {primary} --accept-loss")  # Beside a rival, a restarted primary is fenced again.
     if await primary.variable("read_only") not in ("0", "OFF"):
         checker.outcome.note(f"operator: makes {primary} writable")
         await primary.promote()
@@ -73,6 +78,7 @@ async def restore(sites: Sites, checker: Checker) -> bool:
             checker.outcome.note(f"operator: acknowledges the setback of {finding.instance}")
             await sites.require(f"acknowledge --setback {finding.instance} --reason repaired")
     for replica in broken:  # It may have been forked; its dump has ended that.
+        await checker.check_recoveries_end()
         await sites.command(f"acknowledge --same-data {replica} --reason restored")
     since = time.time()
     if problem := await checker.persists(lambda: checker.outage(since, replicas), 2 * EVIDENCE_S):
