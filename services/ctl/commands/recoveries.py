@@ -151,7 +151,7 @@ class Acknowledged(TypedDict):
     effects: Sequence[str]
 
 
-@command()
+@command(timeout="10s")
 async def acknowledge(
     session: CommandSession[Acknowledged],
     reason: Annotated[str, typer.Option("--reason", "--comment", help="Reason, for the record; required.")],
