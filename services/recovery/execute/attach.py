@@ -24,11 +24,11 @@ from services.recovery.core.steps.operations import (
 )
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
-from services.recovery.execute.channels import has_executed, thread_errors
-from services.recovery.execute.interpreter import copied_channel
+from services.recovery.execute.channels import has_executed, rejoin_remedy, thread_errors
+from services.recovery.execute.interpreter import await_replicating, copied_channel
 from services.recovery.execute.privileged_clients import release_as_replica
 from services.recovery.execute.relay_log import is_damaged
-from services.recovery.execute.repoint import await_connected, set_replica_side
+from services.recovery.execute.repoint import connection_result, set_replica_side
 from services.recovery.execute.upstream import remove_upstreams
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
@@ -75,13 +75,14 @@ def attach(work: Work[AttachCommand]) -> StepResult:
             operations = (*reset, change, start)
             _create_channel(work, state, change, start, reset)
             kept_out = _start(work, (start,))
-    result = await_connected(work, source, None, _start)
+    channel = await_replicating(work, source, work.limits.connect_wait, _start)
+    result = connection_result(work, source, channel)
     if result.done and (problem := _why_not_applying(work, state, source)):
         result = work.failed(problem)
     if operations != planned:
         result = replace(result, operations=(*work.command.step.operations_of(SetSemiSync), *operations))
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
-        return replace(result, error=f"{result.error}; if its data is the cause: `primacy server rebuild {state.key}`")
+        return replace(result, error=f"{result.error}; {rejoin_remedy(state.key, channel)}")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 

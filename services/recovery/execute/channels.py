@@ -11,7 +11,7 @@ from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import ChangeSource, StartReplica
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -51,6 +51,13 @@ def thread_errors(channel: ReplicationChannel | None) -> str:
             "set mysql.replication_user"
         )
     return "; ".join(errors) or f"IO thread {channel.io_state.value}, SQL thread {channel.sql_state.value}"
+
+
+def rejoin_remedy(server: InstanceKey, channel: ReplicationChannel | None) -> str:
+    """Return what may help a server whose rejoin has failed."""
+    if channel is not None and channel.io_errno in ACCOUNT_ERRORS:
+        return f"store the current password in its channel, or correct the account on {channel.source}"
+    return f"if its data is the cause: `primacy server rebuild {server}`"
 
 
 def when_applied(work: AnyWork, source: InstanceKey) -> Instance:

@@ -192,7 +192,13 @@ def await_connected(
     work: AnyWork, source: InstanceKey, before: ReplicationChannel | None, start: Starter = Work.send_all
 ) -> StepResult:
     """Wait until a re-pointed replica replicates; the outcome names settings of its channel that have changed."""
-    channel = await_replicating(work, source, work.limits.connect_wait, start)
+    return connection_result(work, source, await_replicating(work, source, work.limits.connect_wait, start), before)
+
+
+def connection_result(
+    work: AnyWork, source: InstanceKey, channel: ReplicationChannel | None, before: ReplicationChannel | None = None
+) -> StepResult:
+    """Return the result of a re-point, given the channel at the end of the wait."""
     if channel is None or not channel.replicating:
         return work.failed(f"it was re-pointed to {source} but does not replicate: {thread_errors(channel)}")
     changed = changed_settings(before, channel) if before is not None else ()

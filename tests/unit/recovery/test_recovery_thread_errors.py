@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.execute.channels import thread_errors
+from services.recovery.execute.channels import rejoin_remedy, thread_errors
 from tests.support.recovery.topologies import replica
 
 
@@ -19,3 +19,11 @@ def test_setting_for_the_account_is_named_only_where_the_account_is_missing(erro
     (channel,) = replica("a", io_errno=13117, io_error=error).channels
     assert error in thread_errors(channel)
     assert ("replication_user" in thread_errors(channel)) is names_setting
+
+
+@pytest.mark.parametrize(
+    ("io_errno", "remedy"), [(1045, "store the current password"), (1236, "if its data is the cause")]
+)
+def test_rebuild_is_not_the_remedy_for_a_refused_login(io_errno: int, remedy: str) -> None:
+    server = replica("a", io_errno=io_errno)
+    assert rejoin_remedy(server.key, server.channels[0]).startswith(remedy)
