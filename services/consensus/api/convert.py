@@ -190,8 +190,8 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         text_from_request(note.rewind_id, "notes.rewind_id", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
-        for name, gtids in (("position", note.position), ("skipped", note.skipped)):
-            if len(gtids) > MAX_POSITION:
+        for name in ("position", "skipped", "filtered_until"):
+            if len(getattr(note, name)) > MAX_POSITION:
                 raise InvalidField(f"notes.{name}", f"is longer than {MAX_POSITION} characters")
     return tuple(map(_member_from_proto, notes))
 

@@ -133,6 +133,8 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
         yield "is forked: its GTIDs may name other rows"
     if member.skipped:
         yield f"has skipped {member.skipped}"
+    if member.filtered:
+        yield "has replicated through filters, and may lack rows"
     if member.HasField("next_try_time"):
         yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
 

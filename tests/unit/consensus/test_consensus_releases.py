@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "cfd8fd685fd1e0ae64494861980ec516"
+DIGEST = "9138dee8d193b21c6b21715e50630204"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

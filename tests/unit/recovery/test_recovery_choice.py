@@ -31,6 +31,7 @@ from tests.support.recovery.topologies import (
     names,
     planned,
     primary,
+    record_of,
     replica,
 )
 
@@ -74,11 +75,26 @@ def test_replica_that_leaves_out_what_others_have_is_not_promoted() -> None:
     partial = replica("a", 110, settings=filtered("shop"), promotion_rule=PREFER)
     made = planned(primary(), partial, replica("b", 100, settings=filtered()))
     assert (made.successor, made.interim) == (key("b"), None)
-    assert "its replication filters exclude some changes" in entry(made, "a").reason
+    assert "replication filters have excluded" in entry(made, "a").reason
     assert planned(primary(), partial, replica("b", 100, settings=filtered("shop"))).successor == key("a")
     assert planned(primary(), partial, replica("b", 100)).successor == key("a"), "no replica is known to have more"
     banned = replica("b", 100, settings=filtered(), promotion_rule=MUST_NOT)
     assert planned(primary(), partial, banned).successor == key("a"), "better than nobody"
+
+
+@pytest.mark.parametrize(("until", "is_donor"), [(gtids(100), True), (gtids(101), False), ("", False)])
+def test_replica_that_was_below_filters_comes_last_and_hands_over_only_later_transactions(
+    until: str, is_donor: bool
+) -> None:
+    moved, complete = replica("a", 110, settings=filtered(), promotion_rule=PREFER), replica("b", settings=filtered())
+    record = record_of(primary(), complete, moved)
+    marked = replace(record.members[-1], filtered=True, filtered_until=until)
+    cluster = cluster_of(record=replace(record, members=(*record.members[:-1], marked)))
+    made = planned(primary(), moved, complete, cluster=cluster)
+    assert (made.successor, not made.loss.gtid_set) == (key("b"), is_donor)
+    alone = planned(primary(), moved, cluster=cluster)
+    assert (alone.successor, alone.loss.state) == (key("a"), LossState.UNKNOWN)
+    assert "filters have excluded" in alone.loss.proof
 
 
 def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_may_be_lost() -> None:

@@ -30,7 +30,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -788,6 +788,20 @@ def test_members_are_compared_with_a_primary_that_has_skipped_a_write(skipped: s
     decision = decided(UP, A, record=record, rebuild_automatically=True)
     marks = {note.endpoint.host: (note.role, note.forked, note.skipped) for note in decision.notes}
     assert (marks, decision.procedure) == ({"p": (Role.PRIMARY, False, ""), "a": expected}, None)
+
+
+def test_mark_of_filters_reaches_the_replicas_below_and_outlasts_a_move() -> None:
+    def marks(decision: Decision) -> dict[str, tuple[bool, str]]:
+        return {note.endpoint.host: (note.filtered, note.filtered_until) for note in decision.notes}
+
+    partial = replica("a", settings=ChannelSettings(filters=ReplicationFilters(do_databases=("shop",))), **ON)
+    assert marks(decided(UP, partial, FOLLOWER)) == {"a": (True, ""), "b": (True, "")}
+    moved, record = (
+        replica("a", settings=ChannelSettings(filters=ReplicationFilters()), **ON),
+        recorded(a={"filtered": True}),
+    )
+    assert marks(decided(UP, moved, record=record)) == {"a": (True, gtids(100))}
+    assert not as_primary(record, moved).filtered
 
 
 def decided_during_rebuild(deposed: Instance) -> Decision:

@@ -223,6 +223,8 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     rewind_id: str = ""
     claimed_by_recovery: bool = False
     has_privileged_clients: bool = False
+    filtered: bool = False
+    filtered_until: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

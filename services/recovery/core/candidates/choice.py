@@ -20,7 +20,7 @@ from services.recovery.core.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
-from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.cluster import FILTERED, Cluster
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
     backlog,
@@ -31,7 +31,7 @@ from services.recovery.core.servers.positions import (
     union_all,
     without,
 )
-from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay, has_filters
+from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -46,7 +46,7 @@ class _Cost(NamedTuple):
     """The order of outcomes: smaller is better, and each field only breaks the ties of the previous ones.
 
     Attributes:
-        is_partial: Its filters exclude changes that another replica has, so its GTIDs understate the loss.
+        is_partial: Filters have excluded changes that another replica has, so its GTIDs understate the loss.
         is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
         has_skipped: It lacks a write that its position is past, and that no donor can give it.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
@@ -164,7 +164,9 @@ def _is_candidate(
         return False
     source = next(replica for replica in replica_set.replicas if replica.key in indirect.sources)
     is_usable = source.key not in refusals or refusals[source.key][0].is_veto
-    return is_usable and not (why_no_source(source) or has_filters(source) or configured_delay(source))
+    return is_usable and not (
+        why_no_source(source) or replica_set.cluster.is_filtered(source) or configured_delay(source)
+    )
 
 
 def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
@@ -178,7 +180,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
     behind = replica_set.behind(replica) if holding is not None else 0
     return _Cost(
-        is_partial=bool(has_filters(replica)) and replica_set.has_unfiltered,
+        is_partial=bool(replica_set.cluster.is_filtered(replica)) and replica_set.has_unfiltered,
         is_delayed=is_delayed and not replica_set.is_worth_waiting_for(replica),
         behind=0,
         has_skipped=bool(replica_set.cluster.skipped_by(replica)),
@@ -292,8 +294,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(f"has written {skipped}, which other servers would skip")
     if skipped := replica_set.cluster.skipped_by(replica):
         facts.append(f"has skipped {skipped}")
-    if has_filters(replica) and replica_set.has_unfiltered:
-        facts.append("its replication filters exclude some changes")
+    if replica_set.cluster.is_filtered(replica) and replica_set.has_unfiltered:
+        facts.append(FILTERED)
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
     return "; ".join(facts)

@@ -22,7 +22,7 @@ from services.recovery.core.candidates.eligibility import (
     why_no_gtid,
     why_no_source,
 )
-from services.recovery.core.cluster.cluster import FORKED, Cluster
+from services.recovery.core.cluster.cluster import FILTERED, FORKED, Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.servers.positions import (
     Held,
@@ -34,6 +34,7 @@ from services.recovery.core.servers.positions import (
     lag_of,
     missing,
     own_transactions,
+    parsed,
     purged,
     read_from,
     received,
@@ -142,7 +143,7 @@ class ReplicaSet:
 
     @cached_property
     def has_unfiltered(self) -> bool:
-        return any(has_filters(replica) is False for replica in self.replicas)
+        return any(self.cluster.is_filtered(replica) is False for replica in self.replicas)
 
     @cached_property
     def immovable(self) -> Mapping[InstanceKey, str]:
@@ -358,6 +359,10 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     has, skipped = received(candidate, candidate.channels[0].source), cluster.skipped_by(donor)
     if skipped and not (has and is_within(MariadbGtidSet.parse(skipped), str(has))):
         return f"it has skipped {skipped}, and the candidate would skip that unnoticed"
+    if cluster.is_filtered(donor) and not cluster.is_filtered(candidate):
+        incomplete = parsed(donor.flavor, cluster.filtered_until(donor))
+        if not incomplete or without(incomplete, has):
+            return FILTERED
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):
         return f"it has purged {gone}"
     return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), cluster.policy)

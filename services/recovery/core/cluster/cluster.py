@@ -19,6 +19,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.core.cluster.classify import State, classify, is_forked, needs_row_check
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
+from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto
@@ -29,6 +30,7 @@ from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 FORKED: Final = "its rows may differ whatever its GTIDs are, because a server has used GTIDs a second time"
+FILTERED: Final = "it lacks the changes that replication filters have excluded"
 
 
 @dataclass(frozen=True)  # No slots: derived values are stored in `__dict__`.
@@ -171,6 +173,16 @@ class Cluster:
         """Return the writes that a MariaDB member lacks, although its position is past them; empty = none."""
         member = None if self.record is None else self.record.member(server.server_uuid)
         return "" if member is None else member.skipped
+
+    def is_filtered(self, server: Instance) -> bool | None:
+        """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
+        member = None if self.record is None else self.record.member(server.server_uuid)
+        return (member is not None and member.filtered) or has_filters(server)
+
+    def filtered_until(self, server: Instance) -> str:
+        """Return the GTID set after which the transactions of a filtered member are complete; empty = not known."""
+        member = None if self.record is None else self.record.member(server.server_uuid)
+        return "" if member is None else member.filtered_until
 
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from services.recovery.core.cluster.classify import is_forked
+from services.recovery.core.cluster.cluster import FILTERED
 from services.recovery.core.cluster.notes import as_primary, with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
@@ -162,6 +163,9 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
     if (own := record.member(successor.server_uuid)) is not None and own.skipped:
         abandoned.setdefault(record.endpoint, "")
         effects.append(f"it has skipped {own.skipped}, so the members that have that write need a rebuild")
+    if own is not None and own.filtered:
+        abandoned.setdefault(record.endpoint, "")
+        effects.append(FILTERED)
     if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
     return Declaration((*effects, *_closure_effects(record, successor.key)), primary=successor, abandoned=abandoned)
@@ -228,7 +232,7 @@ def same_data(record: ClusterRecord, server: Instance) -> Declaration:
     member = record.member(server.server_uuid)
     if member is None or member.role is Role.PRIMARY:
         raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
-    if not (is_forked(member, server) or member.skipped or member.rewound):
+    if not (is_forked(member, server) or member.skipped or member.rewound or member.filtered):
         return Declaration((f"the GTIDs of {server.key} are not in doubt",))
     confirmed = replace(member.with_data_of_primary(), process=server.process)
     note = confirmed if server.read_only else confirmed.unconfirmed()

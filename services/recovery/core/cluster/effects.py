@@ -13,6 +13,7 @@ from services.recovery.core.cluster import evidence, remedies
 from services.recovery.core.cluster.classify import State, is_forked
 from services.recovery.core.cluster.conditions import rejoin_of
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.cluster.filters import with_filter_mark
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.cluster.stops import stop_cause
@@ -37,15 +38,15 @@ _REASONS: Final = {
 # Notes.
 
 
-def confirm(member: Member, _: DecisionInput) -> MemberRecord:
-    """Record its process: of the primary with its position, of others if read-only, with why replication is stopped."""
+def confirm(member: Member, known: DecisionInput) -> MemberRecord:
+    """Record its process: of the primary with its position; of others if read-only, with stops and filters."""
     reading = member.reading
     assert reading is not None
     if member.role is Role.PRIMARY:
         # A server that reports no process is confirmed in every decision, which must not write the log each time.
         position = reading.executed_gtid_set if reading.process else ""
         return replace(member.record, process=reading.process, position=position, owes_writes=False)
-    record, process = member.record, reading.process if reading.read_only else 0
+    record, process = with_filter_mark(member, known.cluster), reading.process if reading.read_only else 0
     cause = stop_cause(record, reading)
     if (process, cause) == (record.process, record.stop_cause):
         return record

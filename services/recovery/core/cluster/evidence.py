@@ -10,7 +10,6 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
 from services.recovery.core.servers.positions import common, executed, parsed, received, received_position, without
-from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -79,7 +78,7 @@ def manual_candidates(known: DecisionInput) -> list[Member]:
 
 
 def _has_unfiltered_original(member: Member, known: DecisionInput) -> bool:
-    if member.reading is None or not has_filters(member.reading):
+    if member.reading is None or not known.cluster.is_filtered(member.reading):
         return False
     return unfiltered_original(known.situation(known.primary.key), member.reading) is not None
 

@@ -58,15 +58,18 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
-    """Return the record of a new primary. If it has a mark, `decide` then marks the other members instead."""
+    """Return the record of a new primary. If it is forked or has skipped, `decide` then marks the others instead."""
     primary = with_marks_only(record, server, Role.PRIMARY)
-    return replace(primary, process=server.process, position=server.executed_gtid_set)
+    return replace(primary, process=server.process, position=server.executed_gtid_set, filtered=False)
 
 
 def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
-    """Return a new record of a server, which keeps only whether it is forked and what it has skipped."""
+    """Return a new record of a server, which keeps only whether it is forked or filtered, and what it has skipped."""
     forked = record is not None and is_forked(record.member(server.server_uuid), server)
-    return MemberRecord(server.server_uuid, server.key, role, forked=forked, skipped=_member(record, server).skipped)
+    known = _member(record, server)
+    return MemberRecord(
+        server.server_uuid, server.key, role, forked=forked, skipped=known.skipped, filtered=known.filtered
+    )
 
 
 def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:

@@ -58,6 +58,8 @@ class MemberRecord:
         claimed_by_recovery: Of a `claimed` member: it was read-only until a recovery began to promote it. Consensus
             keeps this for as long as the member has that role.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
+        filtered: It has replicated through filters, its own or those of a server above it, so it may lack rows.
+        filtered_until: What it had received when it was first read without filters in its path; empty = not known.
     """
 
     server_uuid: str
@@ -81,6 +83,8 @@ class MemberRecord:
     rewind_id: str = ""
     claimed_by_recovery: bool = False
     has_privileged_clients: bool = False
+    filtered: bool = False
+    filtered_until: str = ""
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
@@ -101,7 +105,7 @@ class MemberRecord:
 
     def with_data_of_primary(self) -> MemberRecord:
         """Return it after a copy, or after an operator has compared its rows."""
-        return replace(self, forked=False, forked_by=0, skipped="", rewound="")
+        return replace(self, forked=False, forked_by=0, skipped="", rewound="", filtered=False, filtered_until="")
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -78,11 +78,10 @@ def standby(
             record.member(server.server_uuid) or former or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
         )
         if server.key in diverged:
-            member = MemberRecord(server.server_uuid, server.key, Role.DIVERGED)
+            member = MemberRecord(server.server_uuid, server.key, Role.DIVERGED, filtered=member.filtered)
         elif member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
-            member = MemberRecord(
-                server.server_uuid, server.key, Role.REPLICA if is_attached(top, servers) else Role.LEFT
-            )
+            role = Role.REPLICA if is_attached(top, servers) else Role.LEFT
+            member = MemberRecord(server.server_uuid, server.key, role, filtered=member.filtered)
         notes[server.server_uuid] = replace(member, subcluster=name)
     for member in merged.members if merged is not None else ():  # These are absent or detached.
         if member.role is Role.PRIMARY and member.server_uuid not in notes:

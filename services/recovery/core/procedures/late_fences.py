@@ -13,7 +13,8 @@ from typing import Final
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.loss import actual_loss, corrected
+from services.recovery.core.safety.loss import actual_loss, corrected, with_other_losses
+from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
 from services.shared.topology.instance import Instance
@@ -83,5 +84,8 @@ class LateFences:
             return
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in results:
             fence = replace(fence, reading=fence.reading and run.situation().as_writer(fence.reading))
-            loss, extra = actual_loss(recovery, fence, results[verify.number].reading)
+            primary = results[verify.number].reading
+            loss, extra = actual_loss(recovery, fence, primary)
+            if primary is not None and run.is_done(StepKind.PROMOTE) and (has := executed(primary)) is not None:
+                loss = with_other_losses(loss, run.situation(), primary, has)
             run.update(loss=corrected(recovery.loss, loss), extra=extra)

@@ -20,7 +20,7 @@ from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
-from services.recovery.core.servers.replicate_from import configured_delay, has_filters
+from services.recovery.core.servers.replicate_from import configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import InstallPlugin, dialect_of
 from services.recovery.core.steps.rebuild import CompareCommand, ExportCommand, InventoryResult, clone_operations
@@ -267,7 +267,8 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         for replica in situation.snapshot.direct_replicas(primary.key)
         if replica.key != server.key and replica.key not in situation.cluster.hands_off
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
-        if has_filters(replica) is False and not (replica.errant_gtid_set or configured_delay(replica))
+        if situation.cluster.is_filtered(replica) is False
+        if not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)
         if not (situation.cluster.is_forked(replica) or situation.cluster.skipped_by(replica))
         if not needs_row_check(situation.cluster.record_at(replica.key), replica)

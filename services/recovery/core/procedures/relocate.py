@@ -32,7 +32,7 @@ from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.repoint import why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.recovery.core.servers.positions import executed, held, missing, received, received_position
-from services.recovery.core.servers.replicate_from import has_filters, why_not_replicate_from
+from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.steps.repoint import repoint_step
 from services.recovery.core.steps.verify import VerifyCommand, verify_step
 from services.shared.topology.instance import Instance
@@ -279,7 +279,7 @@ def _why_no_place(sibling: Instance, situation: Situation) -> tuple[Refusal, str
         return Refusal.NOT_REPLICATING, "one of its replication threads is not running"
     if unfit := why_no_source(sibling) or why_banned(sibling, situation.cluster):
         return unfit
-    filters = has_filters(sibling), has_filters(failed)
+    filters = situation.cluster.is_filtered(sibling), situation.cluster.is_filtered(failed)
     if None not in filters and filters[0] != filters[1]:
         return Refusal.FILTERS_DIFFER, f"its replication filters differ from those of {failed.key}"
     return _why_behind(sibling, failed)

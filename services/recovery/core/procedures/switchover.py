@@ -36,9 +36,9 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
-from services.recovery.core.safety.loss import why_crash_may_lose, with_skipped_writes
+from services.recovery.core.safety.loss import why_crash_may_lose, with_missing_rows
 from services.recovery.core.servers.positions import applied_all, by_position, channel_from, lag_of, missing
-from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.block import BlockResult, block_step, long_writes_step
 from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
@@ -311,8 +311,8 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     mismatch = _why_other_source(situation, target)
     if mismatch:
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
-    if has_filters(target) and choice.replica_set.has_unfiltered:
-        reason = "its replication filters exclude some changes that other replicas have"
+    if situation.cluster.is_filtered(target) and choice.replica_set.has_unfiltered:
+        reason = "replication filters have excluded some changes there that other replicas have"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     if not situation.force and (reason := _why_write_is_skipped(choice, target)):
         remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
@@ -332,10 +332,7 @@ def _why_write_is_skipped(choice: Choice, target: Instance) -> str:
 
 
 def _loss(situation: Situation, target: Instance) -> Loss:
-    if has_filters(target):
-        reason = f"the replication filters of {target.key} exclude some changes whose GTIDs it has"
-        return Loss(LossState.UNKNOWN, "", reason)
-    return with_skipped_writes(NO_LOSS, situation, target)
+    return with_missing_rows(NO_LOSS, situation, target)
 
 
 def _all_by_position(choice: Choice, target: Instance) -> bool:

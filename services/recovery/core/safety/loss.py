@@ -37,7 +37,6 @@ from services.recovery.core.servers.positions import (
     union,
     union_all,
 )
-from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within
@@ -76,15 +75,22 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
     if has is None:
         return Loss(LossState.UNKNOWN, "", "the position of the new primary could not be read")
 
-    loss = with_skipped_writes(_loss_of_primary(situation, successor, holdings, has), situation, successor)
-    return _with_contenders(loss, situation, successor, has)
+    return with_other_losses(_loss_of_primary(situation, successor, holdings, has), situation, successor, has)
 
 
-def with_skipped_writes(loss: Loss, situation: Situation, successor: Instance) -> Loss:
-    """Return a loss with the writes that a successor has skipped. The record has only the last one of each writer."""
-    if not (skipped := situation.cluster.skipped_by(successor)):
+def with_other_losses(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
+    """Return a loss with what no comparison with the old primary shows; `has` are the transactions of the successor."""
+    return _with_contenders(with_missing_rows(loss, situation, successor), situation, successor, has)
+
+
+def with_missing_rows(loss: Loss, situation: Situation, successor: Instance) -> Loss:
+    """Return a loss as unknown if a successor lacks changes that its GTIDs include: it has skipped or filtered them."""
+    if skipped := situation.cluster.skipped_by(successor):
+        proof = f"{successor.key} has skipped {skipped}, which a primary wrote before its promotion"
+    elif situation.cluster.is_filtered(successor):
+        proof = f"replication filters have excluded some changes whose GTIDs {successor.key} has"
+    else:
         return loss
-    proof = f"{successor.key} has skipped {skipped}, which a primary wrote before its promotion"
     return Loss(LossState.UNKNOWN, loss.gtid_set, proof, acknowledged=loss.acknowledged)
 
 
@@ -294,7 +300,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
-    is_partial = has_filters(successor) or situation.cluster.skipped_by(successor)
+    is_partial = situation.cluster.is_filtered(successor) or situation.cluster.skipped_by(successor)
     return all_read and (is_compared or is_absent(situation.primary)) and not (is_partial or loss.gtid_set)
 
 
@@ -313,8 +319,6 @@ def _why_unproven(situation: Situation, successor: Instance) -> str:
     for key in sorted(situation.maybe_promoted - {successor.key}):
         if not instance_of(situation.snapshot, key).reading.last_check_valid:
             return f"{key} may have been writable for a moment"
-    if has_filters(successor):
-        return f"the replication filters of {successor.key} exclude some changes whose GTIDs it has"
     if situation.fenced is not None:
         may_have_crashed = (
             situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)

@@ -33,7 +33,6 @@ from services.recovery.core.servers.positions import (
     unapplied,
     without,
 )
-from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.steps.sequences import NOT_YET_KNOWN
 from services.shared.mysql.extra_transactions import (
@@ -65,17 +64,17 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
         if lacking := transactions or donation(situation, target, holder):
             return f"{holder} has {lacking}, which {target.key} lacks"
     if allowed is not None and situation.automatic and (original := unfiltered_original(situation, target)) is not None:
-        return f"{original} has the changes that the replication filters of {target.key} have excluded"
+        return f"{original} has the changes that replication filters have excluded on {target.key}"
     return ""
 
 
 def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
-    """Return a server that has all transactions of a replica with filters, and so has more of their rows.
+    """Return a server that has all transactions of a filtered replica, and so has more of their rows.
 
     It is a replaced primary, or the present one if a restart has set it back. No comparison of GTIDs shows this loss,
     and no donor can repair it.
     """
-    if not has_filters(replica):
+    if not situation.cluster.is_filtered(replica):
         return None
     originals = set(situation.cluster.replaced) - {situation.failed}
     if _lacking_of_record(situation, situation.primary):
