@@ -21,6 +21,7 @@ from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGti
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import has_restarted, start_time, started_after_start
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 _LONGEST_SET: Final = 100_000
@@ -123,7 +124,8 @@ def _remaining(
     lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
     if setback.of_replica:
         # It is harmless once a read-only replica fetches the transactions again, but no reason to start that.
-        is_unstarted = any(channel.never_started for channel in new.channels)
+        # Any other role ends it without a channel too, because a copy removes errant transactions on purpose.
+        is_unstarted = any(one.never_started for one in new.channels) if new.channels else old.role is Role.REPLICA
         return setback if lacks_some and (is_unstarted or not new.read_only) else None
     is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     # A power cut can restore the channel of a primary, which then writes and replicates at once.

@@ -637,6 +637,14 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, replace(DETACHED, **RESTARTED)), {"record": recorded(a={"stop_cause": StopCause.LASTING})},
         Row.REPLICA_CONFIRMED, {"a": Role.REPLICA},
     ),
+    "the same, without transactions that it had": (
+        (UP, replace(DETACHED, setback=Setback(NOW, f"{uuid(1)}:101", of_replica=True), **RESTARTED)), {},
+        Row.REPLICA_CONFIRMED, {"a": Role.REPLICA},
+    ),
+    "the primary restarts as a replica in another cluster": (
+        (replace(READ_ONLY, channels=replica("p", source=key("q"), **ON).channels, cluster_id="other", **RESTARTED), A),
+        {}, Row.FOREIGN_SOURCE, {},
+    ),
     "commits wait for the replica of a former primary": (
         (WAITING, replace(A, reading=UNREADABLE), replace(FOLLOWER, semi_sync=ACKER)),
         {"record": SWITCHED, "durability": Durability.STRICT}, Row.AWAITED, RecoveryKind.REJOIN,

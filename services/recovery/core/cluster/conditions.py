@@ -391,6 +391,12 @@ def has_findings(_: Member, known: DecisionInput) -> bool:
     return bool(known.findings)
 
 
+def follows_other_cluster(primary: Member, known: DecisionInput) -> bool:
+    """Its source is a member of another cluster, and is no upstream: a snapshot can restore an old channel."""
+    assert primary.reading is not None
+    return bool(primary.sources) and primary.reading.cluster_id != known.cluster.cluster_id
+
+
 def is_contested(_: Member, known: DecisionInput) -> bool:
     """A member is `claimed` or a `rival`."""
     return bool(known.cluster.contenders)

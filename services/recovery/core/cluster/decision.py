@@ -77,6 +77,7 @@ class Row(enum.Enum):
 
     OTHER_WRITER = enum.auto()
     BESIDE_RIVAL = enum.auto()
+    FOREIGN_SOURCE = enum.auto()
     ADOPT = enum.auto()
     CONTESTED = enum.auto()
     WRITES_WITHOUT_DATA = enum.auto()

@@ -211,6 +211,11 @@ def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator
     yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
+def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. It may have applied foreign transactions, so the advice is to check its data, and to remove the channel."""
+    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedies.of_foreign_source(primary))
+
+
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice is to start the silent replicas, or to forget them."""
     remedy = remedies.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))

@@ -146,6 +146,14 @@ def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tupl
     return reason, start | forget
 
 
+def of_foreign_source(primary: Member) -> tuple[str, Advice]:
+    """No request reaches it as the primary of its cluster while it has that channel, so the advice is work by hand."""
+    key, source = primary.key, primary.sources[0]
+    reason = f"{key} has restarted as a replica of {source}, in another cluster, and may have applied its transactions"
+    check = ByHand(f"check the data of {key}, which may be out of date or have rows of that cluster")
+    return reason, Advice.of(check, ByHand(f"remove the channel of {key} by SQL", key))
+
+
 def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
     advice = rehearsed.rebuild(known, server.key)
     if server.other_server is not None:
