@@ -293,7 +293,7 @@ class Declarations:
                 raise DeclarationRefused(f"{named} is the cluster itself: name a replica, or another cluster")
             return declarations.branch_of(self._instance(endpoint), snapshot.members(other_id)), ""
         merged = self._state.primaries.get(other_id)
-        top = snapshot.at(merged.endpoint) if merged else next(iter(tops_of(snapshot.members(other_id))), None)
+        top = snapshot.at(merged.endpoint) if merged else next(iter(tops_of(None, snapshot.members(other_id))), None)
         if top is None:
             raise DeclarationRefused(f"the primary of {named} is not known: see `primacy topology {named}`")
         return declarations.branch_of(top, snapshot.members(top.cluster_id)), other_id

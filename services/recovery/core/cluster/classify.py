@@ -7,6 +7,7 @@ from typing import Final
 
 from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.servers.positions import executed, parsed, without
+from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
@@ -77,6 +78,22 @@ def is_forked(record: MemberRecord | None, server: Instance | None) -> bool:
     if server is None or server.allows_anonymous or (setback := new_setback(record, server)) is None:
         return False
     return setback.reused or (server.takes_writes and not setback.of_replica)  # Clients write between two readings.
+
+
+def is_filtered(record: MemberRecord | None, server: Instance) -> bool | None:
+    """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
+    return (record is not None and record.filtered) or has_filters(server)
+
+
+def why_rows_may_differ(record: MemberRecord | None, server: Instance) -> str:
+    """Return why a server may lack rows of the transactions that it counts as executed; empty = it has them."""
+    if record is not None and record.skipped:
+        return f"{server.key} has skipped {record.skipped}, which a primary wrote before its promotion"
+    if is_filtered(record, server):
+        return f"replication filters have excluded some changes whose GTIDs {server.key} has"
+    if is_forked(record, server):
+        return f"{server.key} is forked, so its GTIDs may name other rows"
+    return ""
 
 
 def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:

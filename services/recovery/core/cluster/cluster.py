@@ -16,10 +16,16 @@ from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.cluster.classify import State, classify, is_forked, needs_row_check
+from services.recovery.core.cluster.classify import (
+    State,
+    classify,
+    is_filtered,
+    is_forked,
+    needs_row_check,
+    why_rows_may_differ,
+)
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
-from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto
@@ -176,8 +182,11 @@ class Cluster:
 
     def is_filtered(self, server: Instance) -> bool | None:
         """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
-        member = None if self.record is None else self.record.member(server.server_uuid)
-        return (member is not None and member.filtered) or has_filters(server)
+        return is_filtered(None if self.record is None else self.record.member(server.server_uuid), server)
+
+    def why_rows_may_differ(self, server: Instance) -> str:
+        """Return why a server may lack rows of the transactions that it counts as executed; empty = it has them."""
+        return why_rows_may_differ(None if self.record is None else self.record.member(server.server_uuid), server)
 
     def filtered_until(self, server: Instance) -> str:
         """Return the GTID set after which the transactions of a filtered member are complete; empty = not known."""

@@ -10,8 +10,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.cluster.classify import is_forked
-from services.recovery.core.cluster.cluster import FILTERED
+from services.recovery.core.cluster.classify import is_forked, why_rows_may_differ
 from services.recovery.core.cluster.notes import as_primary, with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
@@ -38,16 +37,21 @@ class Declaration:
         effects: One sentence for each consequence.
         primary: The server to publish before the update, whose notes are then part of the publication; None = none.
         abandoned: By member, the transactions that the primary lacks; empty = the member cannot be compared.
+        doubt: Why the primary may lack more than the GTIDs show; see `Loss`.
     """
 
     effects: tuple[str, ...]
     update: RecordUpdate = field(default_factory=RecordUpdate)
     primary: Instance | None = None
     abandoned: dict[InstanceKey, str] = field(default_factory=dict)
+    doubt: str = ""
 
     @property
     def loss(self) -> Loss:
         """The loss of the new primary, for the journal."""
+        return self._loss_by_gtids().with_doubt(self.doubt)
+
+    def _loss_by_gtids(self) -> Loss:
         if unread := ", ".join(str(key) for key, gtid_set in self.abandoned.items() if not gtid_set):
             return Loss(LossState.UNKNOWN, proof=f"{unread} could not be compared; an operator has accepted that")
         if not self.abandoned:
@@ -160,15 +164,19 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
             case Unknown() if member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL):  # Clients wrote to no others.
                 abandoned[member.endpoint] = ""
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
-    if (own := record.member(successor.server_uuid)) is not None and own.skipped:
+    own = record.member(successor.server_uuid)
+    doubt = why_rows_may_differ(own, successor)
+    if not doubt and is_forked(record.member(record.server_uuid), readings.get(record.server_uuid)):
+        doubt = f"{record.endpoint} is forked, so it may have other rows under the same GTIDs"
+    if doubt:
         abandoned.setdefault(record.endpoint, "")
-        effects.append(f"it has skipped {own.skipped}, so the members that have that write need a rebuild")
-    if own is not None and own.filtered:
-        abandoned.setdefault(record.endpoint, "")
-        effects.append(FILTERED)
+        effects.append(doubt)
+    if own is not None and own.skipped:
+        effects.append("the members that have the skipped write need a rebuild")
     if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
-    return Declaration((*effects, *_closure_effects(record, successor.key)), primary=successor, abandoned=abandoned)
+    effects += _closure_effects(record, successor.key)
+    return Declaration(tuple(effects), primary=successor, abandoned=abandoned, doubt=doubt)
 
 
 def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, ...]:

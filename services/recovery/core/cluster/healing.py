@@ -75,12 +75,10 @@ def _has_promoted(recovery: Recovery) -> bool:
 def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
     """Return whether that is proven, or the old primary has returned, and has no acknowledged transaction more."""
     corrected = with_actual_loss(promotion, history)
-    if (
-        (loss := corrected.loss) is None
-        or loss.state is LossState.PROVEN_NONE
-        or has_lost_only_unacknowledged(corrected)
-    ):
-        return loss is not None
+    if (loss := corrected.loss) is None or loss.doubt:
+        return False
+    if loss.state is LossState.PROVEN_NONE or has_lost_only_unacknowledged(corrected):
+        return True
     later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.promoted)
     returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)
     first = next(returns, None)

@@ -212,7 +212,7 @@ def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name:
     if name == record.active_subcluster:
         raise DeclarationRefused(f"{name} has the primary: switch over to {record.standbys[0]} first")
     own = {member.server_uuid: member for member in record.members if member.subcluster == name}
-    top = next(iter(tops_of([server for server in servers if server.server_uuid in own])), None)
+    top = next(iter(tops_of(record, [server for server in servers if server.server_uuid in own])), None)
     if top is None or not top.reading.last_check_valid or own[top.server_uuid].role not in (Role.REPLICA, Role.LEFT):
         raise DeclarationRefused(
             f"{name} has no working primary: `primacy server forget` removes servers that are gone"

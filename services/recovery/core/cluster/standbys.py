@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.candidates.eligibility import why_no_source
+from services.recovery.core.cluster.classify import is_filtered
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord
@@ -19,7 +20,7 @@ from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.servers.positions import channel_from, executed, lag_of, received, without
-from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -46,7 +47,7 @@ def servers_in(record: ClusterRecord, snapshot: TopologySnapshot, subcluster: st
     return [instance_of(snapshot, key) for key in sorted(by_key) if by_key[key] == subcluster]
 
 
-def tops_of(servers: Sequence[Instance]) -> list[Instance]:
+def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[Instance]:
     """Return the servers that replicate from none of the others, the best primary of a standby first.
 
     A move only adds replicas to the first one, so the order does not change while a standby is being arranged.
@@ -56,15 +57,16 @@ def tops_of(servers: Sequence[Instance]) -> list[Instance]:
     def rank(top: Instance) -> tuple[object, ...]:
         is_following = top.reading.last_check_valid and bool(top.sources)
         replica_count = sum(top.key in server.sources for server in servers)
-        return not is_following, not _can_lead(top), -replica_count, top.promotion_rule.value, top.key
+        return not is_following, not _can_lead(record, top), -replica_count, top.promotion_rule.value, top.key
 
     return sorted((server for server in servers if keys.isdisjoint(server.sources)), key=rank)
 
 
-def _can_lead(server: Instance) -> bool:
+def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
     """Return whether a replica passes on every transaction without a delay, and none of its own."""
     is_clean = server.read_only is True and not server.errant_gtid_set
-    return is_clean and not (why_no_source(server) or configured_delay(server) or has_filters(server))
+    member = None if record is None else record.member(server.server_uuid)
+    return is_clean and not (why_no_source(server) or configured_delay(server) or is_filtered(member, server))
 
 
 # The shape.
@@ -93,10 +95,10 @@ def standby_calls(known: DecisionInput) -> Iterator[Action]:
         # A relocation cannot help the replicas of a dead server that a promotion has left without a source.
         sources = (server for server in servers if server.role is Role.REPLICA or not server.is_absent)
         own = [server.instance for server in sources if server.instance and server.record.subcluster == name]
-        tops = [top for top in tops_of(own) if top.key in movable]
+        tops = [top for top in tops_of(record, own) if top.key in movable]
         for top in tops:
             leader = tops[0]
-            if top is not leader and _can_lead(leader) and not why_not_replicate_from(top, leader):
+            if top is not leader and _can_lead(record, leader) and not why_not_replicate_from(top, leader):
                 if leader.replicating and primary.key in leader.sources:
                     yield move(top, leader.key, f"{leader.key} is the primary of the standby {name}")
             elif primary.key not in top.sources:
@@ -126,7 +128,7 @@ def standbys_of(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bo
     primary, standbys = instance_of(snapshot, snapshot.known_as(record.endpoint)), []
     for name in record.standbys:
         servers = servers_in(record, snapshot, name)
-        top = next(iter(tops_of(servers)), None)
+        top = next(iter(tops_of(record, servers)), None)
         standbys.append(
             Standby(
                 name,
@@ -194,9 +196,8 @@ def successor_in(situation: Situation, standby: str) -> InstanceKey:
 
     candidates = {replica.key for replica in situation.replicas if replica.reading.last_check_valid}
     own = (server for server in situation.servers if cluster.standby_of(server.key) == standby)
-    tops = [
-        top for top in tops_of([server for server in own if server.reading.last_check_valid]) if top.key in candidates
-    ]
+    responding = [server for server in own if server.reading.last_check_valid]
+    tops = [top for top in tops_of(cluster.record, responding) if top.key in candidates]
     if not tops:
         reason = (
             f"no responding member of {standby} replicates from {primary}: see `primacy cluster standby show {standby}`"

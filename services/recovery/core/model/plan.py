@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final, Self
 
@@ -106,6 +106,7 @@ class Loss:
         transaction_count: Maximum number of lost transactions; None = not known. Derived, so not compared.
         acknowledged: The commits that the failed primary can have acknowledged; all others that it has when it comes
             back were never acknowledged.
+        doubt: Why more may be lost than a comparison with the old primary shows, so that the state stays unknown.
     """
 
     state: LossState
@@ -113,6 +114,19 @@ class Loss:
     proof: str = ""
     transaction_count: int | None = field(default=None, compare=False)
     acknowledged: AcknowledgedTransactions = AcknowledgedTransactions()
+    doubt: str = ""
+
+    def with_doubt(self, doubt: str) -> Loss:
+        """Return it as unknown, for a reason that no later comparison ends; unchanged if the reason is empty."""
+        if not doubt:
+            return self
+        return Loss(LossState.UNKNOWN, self.gtid_set, doubt, acknowledged=self.acknowledged, doubt=doubt)
+
+    def replacing(self, earlier: Loss | None) -> Loss:
+        """Return it as the new statement of a promotion, which keeps the doubt of the earlier one."""
+        if earlier is None or self.doubt or not earlier.doubt:
+            return self
+        return replace(self.with_doubt(earlier.doubt), proof=f"{self.proof}; {earlier.doubt}")
 
 
 NO_PROMOTION: Final = Loss(LossState.PROVEN_NONE, "", "no server is promoted")

@@ -36,7 +36,7 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
-from services.recovery.core.safety.loss import why_crash_may_lose, with_missing_rows
+from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.servers.positions import applied_all, by_position, channel_from, lag_of, missing
 from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
@@ -71,7 +71,7 @@ def switchover(run: Run) -> Procedure[None]:
             yield from release_commits(run)
         raise
     if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
-        run.update(loss=Loss(LossState.UNKNOWN, "", doubt))
+        run.update(loss=Loss(LossState.UNKNOWN, "", doubt).replacing(run.recovery.loss))
     record_outage(run, can_commit=(yield from complete_promotion(run, promoted)))
 
 
@@ -332,7 +332,7 @@ def _why_write_is_skipped(choice: Choice, target: Instance) -> str:
 
 
 def _loss(situation: Situation, target: Instance) -> Loss:
-    return with_missing_rows(NO_LOSS, situation, target)
+    return NO_LOSS.with_doubt(situation.cluster.why_rows_may_differ(target))
 
 
 def _all_by_position(choice: Choice, target: Instance) -> bool:

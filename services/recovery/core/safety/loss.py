@@ -70,28 +70,25 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
         holdings: The transactions of each replica once the successor has caught up; None: they do not use GTIDs.
     """
     if holdings is None:
-        return Loss(LossState.UNKNOWN, "", "without GTID the transactions of the failed primary are not known")
-    has = holdings[successor.key].everything
-    if has is None:
-        return Loss(LossState.UNKNOWN, "", "the position of the new primary could not be read")
-
-    return with_other_losses(_loss_of_primary(situation, successor, holdings, has), situation, successor, has)
+        reason = "without GTID the transactions of the failed primary are not known"
+    elif (has := holdings[successor.key].everything) is None:
+        reason = "the position of the new primary could not be read"
+    else:
+        return with_other_losses(_loss_of_primary(situation, successor, holdings, has), situation, successor, has)
+    return Loss(LossState.UNKNOWN, "", reason).with_doubt(_doubt(situation, successor))
 
 
 def with_other_losses(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
     """Return a loss with what no comparison with the old primary shows; `has` are the transactions of the successor."""
-    return _with_contenders(with_missing_rows(loss, situation, successor), situation, successor, has)
+    return _with_contenders(loss.with_doubt(_doubt(situation, successor)), situation, successor, has)
 
 
-def with_missing_rows(loss: Loss, situation: Situation, successor: Instance) -> Loss:
-    """Return a loss as unknown if a successor lacks changes that its GTIDs include: it has skipped or filtered them."""
-    if skipped := situation.cluster.skipped_by(successor):
-        proof = f"{successor.key} has skipped {skipped}, which a primary wrote before its promotion"
-    elif situation.cluster.is_filtered(successor):
-        proof = f"replication filters have excluded some changes whose GTIDs {successor.key} has"
-    else:
-        return loss
-    return Loss(LossState.UNKNOWN, loss.gtid_set, proof, acknowledged=loss.acknowledged)
+def _doubt(situation: Situation, successor: Instance) -> str:
+    """Return why a successor may lack acknowledged rows even with every GTID of the old primary; empty = it cannot."""
+    for key in sorted(situation.maybe_promoted - {successor.key}):
+        if not instance_of(situation.snapshot, key).reading.last_check_valid:
+            return f"{key} may have been writable for a moment"
+    return situation.cluster.why_rows_may_differ(successor)
 
 
 def _loss_of_primary(
@@ -147,11 +144,10 @@ def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has:
         match Unknown(silent) if (silent := silence(contender)) else own_transactions(contender, caught_up):
             case Has(own):
                 lost = union(_parse_like(own, loss.gtid_set) or own, own)
-                proof = f"{key} may have been promoted, and has {own}, which the new primary lacks"
-                loss = Loss(LossState.UNKNOWN, str(lost), proof, acknowledged=loss.acknowledged)
+                doubt = f"{key} may have been promoted, and has {own}, which the new primary lacks"
+                loss = replace(loss, gtid_set=str(lost)).with_doubt(doubt)
             case Unknown(why):
-                proof = f"{key} may have been promoted, and cannot be compared ({why})"
-                loss = Loss(LossState.UNKNOWN, loss.gtid_set, proof, acknowledged=loss.acknowledged)
+                loss = loss.with_doubt(f"{key} may have been promoted, and cannot be compared ({why})")
     return loss
 
 
@@ -185,7 +181,7 @@ def _loss_by(
     seen = (last, logged, *(holding.replicated for holding in holdings.values()), *elsewhere)
     lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
 
-    doubt = _why_unproven(situation, successor) if is_bounded else evidence
+    doubt = _why_unproven(situation) if is_bounded else evidence
     if doubt:
         return Loss(LossState.UNKNOWN, str(lost), doubt, acknowledged=acknowledged)
     if lost:
@@ -300,7 +296,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
-    is_partial = situation.cluster.is_filtered(successor) or situation.cluster.skipped_by(successor)
+    is_partial = situation.cluster.why_rows_may_differ(successor)
     return all_read and (is_compared or is_absent(situation.primary)) and not (is_partial or loss.gtid_set)
 
 
@@ -313,12 +309,9 @@ def is_unacknowledged(loss: Loss) -> bool:
     return False
 
 
-def _why_unproven(situation: Situation, successor: Instance) -> str:
+def _why_unproven(situation: Situation) -> str:
     """Return why clients may lose more than the primary has acknowledged so far; empty = they cannot."""
     primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()
-    for key in sorted(situation.maybe_promoted - {successor.key}):
-        if not instance_of(situation.snapshot, key).reading.last_check_valid:
-            return f"{key} may have been writable for a moment"
     if situation.fenced is not None:
         may_have_crashed = (
             situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)
@@ -439,7 +432,8 @@ def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
 
 
 def corrected(expected: Loss | None, actual: Loss) -> Loss:
-    """Return the loss of a failover after its old primary was compared; what was known to be lost stays lost."""
+    """Return the loss of a failover after its old primary was compared; a known loss and a doubt both remain."""
+    actual = actual.replacing(expected)
     if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
         return actual
     if not actual.gtid_set:
