@@ -26,6 +26,7 @@ from services.recovery.core.steps.operations import (
     Operations,
     RefuseAllWrites,
     ReleaseCommits,
+    ResetReplica,
     SetReadOnly,
     SetSemiSync,
     dialect_of,
@@ -184,7 +185,12 @@ def _roll_back(run: Run) -> Procedure[str]:
         yield from stop_other_writers(run)
     results += yield Together(rest)
     was_stopped = run.recovery.last_step(StepKind.UPSTREAM) or run.is_done(StepKind.FENCE, recovery.failed)
-    if was_stopped and not in_doubt and run.old_primary.reading.last_check_valid:
+    # A restart would start the channel of a demotion beside the import. `decide` removes it, and then imports again.
+    is_demoted = any(
+        step.instance == recovery.failed and step.operations_of(ResetReplica) and not result.done
+        for step, result in zip((*first, *rest), results, strict=True)
+    )
+    if was_stopped and not (in_doubt or is_demoted) and run.old_primary.reading.last_check_valid:
         upstreams = upstream_steps(replace(run.old_primary, upstreams=()), run.cluster, is_primary=True)
         rest += upstreams
         results += yield Together(upstreams)
