@@ -124,8 +124,7 @@ def _remaining(
     lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
     if setback.of_replica:
         # It is harmless once a read-only replica fetches the transactions again, but no reason to start that.
-        # Any other role ends it without a channel too, because a copy removes errant transactions on purpose.
-        is_unstarted = any(one.never_started for one in new.channels) if new.channels else old.role is Role.REPLICA
+        is_unstarted = any(one.never_started for one in new.channels) if new.channels else _is_no_copy(old, new)
         return setback if lacks_some and (is_unstarted or not new.read_only) else None
     is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     # A power cut can restore the channel of a primary, which then writes and replicates at once.
@@ -135,6 +134,12 @@ def _remaining(
     if new.read_only and not primary and has_restarted(old, new) and old.read_only:
         return setback if lacks_some else None  # It was restored by hand.
     return replace(setback, reused=_has_skipped(new, setback.gtid_set))
+
+
+def _is_no_copy(old: Instance, new: Instance) -> bool:
+    """Return whether a member without a channel has lost data. A copy removes errant transactions on purpose."""
+    is_empty = not new.executed_gtid_set
+    return old.role is Role.REPLICA or (is_empty and old.role in (Role.LEFT, Role.FENCED, Role.DEPOSED))
 
 
 def _lacks_lost(replica: Instance, source: Instance, setback: Setback) -> bool:

@@ -538,11 +538,11 @@ def test_setback_of_a_read_only_replica_lasts_until_its_replication_is_started(n
     assert (setback_of(before, restored, (), at(60), primary=False) is not None) is never_started
 
 
-@pytest.mark.parametrize(("role", "lasts"), [(Role.REPLICA, True), (Role.COPYING, False)])
-def test_replica_that_returns_empty_was_set_back_unless_it_gets_a_copy(role: Role, lasts: bool) -> None:
+@pytest.mark.parametrize("role", [Role.REPLICA, Role.LEFT, Role.FENCED, Role.DEPOSED, Role.COPYING])
+def test_member_that_returns_empty_was_set_back_unless_it_gets_a_copy(role: Role) -> None:
     before = replace(running(R1, 0, 100, 2, 10), role=role, read_only=True)
     empty = replace(running(before, 60, 5, 1, 7), channels=(), executed_gtid_set="", restart_gtid_set="")
-    assert (setback_of(before, empty, (), at(60), primary=False) is not None) is lasts
+    assert (setback_of(before, empty, (), at(60), primary=False) is None) is (role is Role.COPYING)
 
 
 def test_lone_server_that_gets_a_copy_was_not_set_back() -> None:

@@ -7,26 +7,36 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.cluster.classify import State, classify
 from services.recovery.core.cluster.declarations import adoption
 from services.recovery.core.cluster.healing import lost_nothing
-from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.cluster.standby_declarations import standby
 from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.procedures.failover import plan_failover
-from services.recovery.core.safety.loss import corrected, with_actual_loss
+from services.recovery.core.procedures.rejoin import plan_rejoin
+from services.recovery.core.safety.loss import actual_loss, corrected, with_actual_loss
+from services.recovery.core.steps.fence import FenceResult
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, Setback
+from services.shared.topology.role import Role
+from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
+    PROCESS,
     READ,
+    RECOVERY,
     UNREADABLE,
     P,
     cluster_of,
     gtids,
+    mariadb_primary,
+    mariadb_replica,
     planned,
     primary,
     record_of,
@@ -106,3 +116,80 @@ def test_adoption_in_place_of_a_forked_primary_has_an_unknown_loss(forked: bool,
 def test_filtered_member_is_the_last_choice_for_the_primary_of_a_standby() -> None:
     assert tops_of(marked(A), [A, B]) == [A, B]
     assert tops_of(marked(A, filtered=True), [A, B]) == [B, A]
+
+
+def test_failover_away_from_a_forked_primary_keeps_an_unknown_loss() -> None:
+    failover = failover_to_a(marked(primary(), forked=True))
+    assert corrected(failover.loss, Loss(LossState.BOUNDED, LAST)).state is LossState.UNKNOWN
+    assert not lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
+
+
+def comparison(former: Instance, current: Instance, record: ClusterRecord) -> Loss:
+    fence = FenceResult(1, StepState.DONE, reading=former)
+    return actual_loss(RECOVERY, fence, current, cluster_of(former, current, record=record))[0]
+
+
+@pytest.mark.parametrize(("last", "forked", "is_intact"), [(100, False, True), (90, False, False), (100, True, False)])
+def test_comparison_with_a_former_primary_that_has_lost_data_proves_nothing(
+    last: int, forked: bool, is_intact: bool
+) -> None:
+    former, failover = primary(reading=READ, executed_gtid_set=gtids(last)), failover_to_a(marked(A))
+    loss = comparison(former, PROMOTED, marked(former, forked=forked))
+    assert loss.state is (LossState.PROVEN_NONE if is_intact else LossState.UNKNOWN)
+    assert lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
+
+
+def at_position(server: Instance, position: str) -> Instance:
+    """Return a responding MariaDB server without a source, which has logged everything up to a position."""
+    state = MariadbGtidState(binlog_state=position)
+    return replace(server, reading=READ, channels=(), executed_gtid_set=position, mariadb_gtid_state=state)
+
+
+@pytest.mark.parametrize(("inherited", "state"), [("0-1-90", LossState.PROVEN_NONE), ("0-1-100", LossState.UNKNOWN)])
+def test_record_shows_the_setback_of_a_former_primary_if_its_successor_was_set_back_too(
+    inherited: str, state: LossState
+) -> None:
+    former, current = at_position(mariadb_primary(), "0-1-90"), at_position(mariadb_replica("a"), "0-1-90")
+    record = record_of(current)
+    deposed = MemberRecord(former.server_uuid, P, Role.DEPOSED, position=inherited)
+    assert comparison(former, current, replace(record, members=(*record.members, deposed))).state is state
+
+
+def test_setback_after_its_return_casts_no_doubt_on_a_failover() -> None:
+    failover, rejoin = failover_to_a(marked(A)), stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))
+    fence = stored(RecoveryKind.FORMER_PRIMARY, Loss(LossState.PROVEN_NONE).with_doubt("it was set back"))
+    assert lost_nothing(failover, [failover, rejoin, fence])
+
+
+@pytest.mark.xfail(
+    strict=True, reason="transactions of another cluster pass the recorded position of a MariaDB primary"
+)
+def test_primary_that_is_restored_and_receives_foreign_transactions_has_lost_data() -> None:
+    restored = at_position(mariadb_primary(process=PROCESS + 60), "0-9-120")
+    record = MemberRecord(restored.server_uuid, P, Role.PRIMARY, PROCESS, position="0-1-100")
+    assert classify(record, restored, restored, None) is State.LOST_DATA
+
+
+@pytest.mark.parametrize(
+    ("position", "was_set_back", "automatic", "is_refused"),
+    [("", True, True, True), ("", True, False, False), ("", False, True, False), ("0-1-90", True, True, False)],
+)
+def test_mariadb_member_that_has_lost_all_its_data_is_rejoined_only_by_request(
+    position: str, was_set_back: bool, automatic: bool, is_refused: bool
+) -> None:
+    current = at_position(mariadb_primary(), "0-1-100")
+    setback = Setback(NOW, "0-1-91-100", of_replica=True) if was_set_back else None
+    member = at_position(mariadb_replica("a", setback=setback), position)
+    cluster = cluster_of(current, member, record=record_of(current, left=member))
+    plan = plan_rejoin(Situation(cluster, member.key, NOW, RecoveryKind.REJOIN, P, automatic=automatic))
+    assert ("primacy server rebuild" in plan.refusal_reason, plan.successor is None) == (is_refused, is_refused)
+
+
+@MARKS
+@pytest.mark.parametrize("is_diverged", [False, True])
+def test_member_keeps_its_marks_in_a_standby(mark: dict[str, Any], is_diverged: bool) -> None:
+    top = replace(A, channels=(), executed_gtid_set=gtids(101)) if is_diverged else A
+    declared = standby(marked(A, **mark), "shop", [primary(reading=READ), B], [top], "dr", None, rebuild=is_diverged)
+    (note,) = (note for note in declared.update.notes if note.endpoint == A.key)
+    assert note.role is (Role.DIVERGED if is_diverged else Role.REPLICA)
+    assert note == replace(note, **mark)

@@ -154,10 +154,10 @@ def test_former_primary_that_some_accounts_can_still_write_to_proves_nothing() -
     instance = primary(reading=READ)
     fence = FenceResult(1, StepState.DONE, reading=replace(instance, executed_gtid_set=gtids(100)))
     assert Situation(cluster_of(instance), P, NOW, fence=fence).fenced == MysqlGtidSet.parse(gtids(100))
-    assert actual_loss(RECOVERY, fence, replica("a"))[0].state is LossState.PROVEN_NONE
+    assert actual_loss(RECOVERY, fence, replica("a"), cluster_of())[0].state is LossState.PROVEN_NONE
     leaking = replace(fence, still_written=True)
     assert Situation(cluster_of(instance), P, NOW, fence=leaking).fenced is None
-    assert actual_loss(RECOVERY, leaking, replica("a"))[0].state is LossState.UNKNOWN
+    assert actual_loss(RECOVERY, leaking, replica("a"), cluster_of())[0].state is LossState.UNKNOWN
 
 
 def test_mariadb_waits_for_one_acknowledgement() -> None:
@@ -247,7 +247,7 @@ class TestPrimaryThatMayHaveTransactionsWithoutGtid:
 
     def test_comparison_after_its_return_states_no_bound(self, mode: str, last: int, known: str) -> None:
         former = primary(reading=READ, gtid_mode=mode, executed_gtid_set=gtids(last))
-        stated, _ = actual_loss(RECOVERY, FenceResult(1, StepState.DONE, reading=former), replica("a"))
+        stated, _ = actual_loss(RECOVERY, FenceResult(1, StepState.DONE, reading=former), replica("a"), cluster_of())
         assert (stated.state, stated.gtid_set) == (LossState.UNKNOWN, known)
 
 

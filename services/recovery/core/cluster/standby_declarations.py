@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.declarations import Declaration, branch_of
+from services.recovery.core.cluster.notes import with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.cluster.situation import silence
 from services.recovery.core.cluster.standbys import tops_of
@@ -73,15 +74,12 @@ def standby(
         member.server_uuid: replace(member, subcluster=alias) for member in record.members if not member.subcluster
     }
     for server in joining:
-        former = merged.member(server.server_uuid) if merged is not None else None
-        member = (
-            record.member(server.server_uuid) or former or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
-        )
+        origin = record if merged is None or record.member(server.server_uuid) else merged
+        member = origin.member(server.server_uuid) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
         if server.key in diverged:
-            member = MemberRecord(server.server_uuid, server.key, Role.DIVERGED, filtered=member.filtered)
+            member = with_marks_only(origin, server, Role.DIVERGED)
         elif member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
-            role = Role.REPLICA if is_attached(top, servers) else Role.LEFT
-            member = MemberRecord(server.server_uuid, server.key, role, filtered=member.filtered)
+            member = with_marks_only(origin, server, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
         notes[server.server_uuid] = replace(member, subcluster=name)
     for member in merged.members if merged is not None else ():  # These are absent or detached.
         if member.role is Role.PRIMARY and member.server_uuid not in notes:

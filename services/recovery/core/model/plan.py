@@ -122,11 +122,11 @@ class Loss:
             return self
         return Loss(LossState.UNKNOWN, self.gtid_set, doubt, acknowledged=self.acknowledged, doubt=doubt)
 
-    def replacing(self, earlier: Loss | None) -> Loss:
-        """Return it as the new statement of a promotion, which keeps the doubt of the earlier one."""
-        if earlier is None or self.doubt or not earlier.doubt:
+    def with_doubt_of(self, other: Loss | None) -> Loss:
+        """Return it with the doubt of another statement about the same loss, such as the one that it replaces."""
+        if other is None or self.doubt or not other.doubt:
             return self
-        return replace(self.with_doubt(earlier.doubt), proof=f"{self.proof}; {earlier.doubt}")
+        return replace(self.with_doubt(other.doubt), proof=f"{self.proof}; {other.doubt}")
 
 
 NO_PROMOTION: Final = Loss(LossState.PROVEN_NONE, "", "no server is promoted")

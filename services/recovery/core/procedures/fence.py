@@ -50,7 +50,7 @@ def fence_and_compare(run: Run) -> Procedure[None]:
     situation = run.situation()
     fenced = replace(fenced, reading=fenced.reading and situation.as_writer(fenced.reading))
     primary = verified.reading and situation.with_waiting_commits(verified.reading, run.old_primary)
-    loss, extra = actual_loss(run.recovery, fenced, primary)
+    loss, extra = actual_loss(run.recovery, fenced, primary, run.cluster)
     run.update(loss=loss, extra=extra)
     yield from check_rows(run)
 

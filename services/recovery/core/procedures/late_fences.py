@@ -85,7 +85,7 @@ class LateFences:
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in results:
             fence = replace(fence, reading=fence.reading and run.situation().as_writer(fence.reading))
             primary = results[verify.number].reading
-            loss, extra = actual_loss(recovery, fence, primary)
+            loss, extra = actual_loss(recovery, fence, primary, run.cluster)
             if primary is not None and run.is_done(StepKind.PROMOTE) and (has := executed(primary)) is not None:
                 loss = with_other_losses(loss, run.situation(), primary, has)
             run.update(loss=corrected(recovery.loss, loss), extra=extra)

@@ -356,7 +356,7 @@ def _record_lost(run: Run, replica: InstanceKey, error: str) -> None:
 def _record_errant(run: Run, result: StepResult) -> None:
     if isinstance(result, ErrantResult | DifferenceResult) and result.errant:
         proof = f"{run.recovery.failed} wrote these after the new primary had caught up with it"
-        run.update(loss=Loss(LossState.BOUNDED, result.errant, proof).replacing(run.recovery.loss))
+        run.update(loss=Loss(LossState.BOUNDED, result.errant, proof).with_doubt_of(run.recovery.loss))
 
 
 def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]:

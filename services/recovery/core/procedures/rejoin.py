@@ -45,7 +45,8 @@ def rejoin(run: Run) -> Procedure[None]:
         plan = _plan_of(run)
         if plan.refusal is not PlanRefusal.NOTHING_TO_DO:
             assert run.recovery.loss is not None
-            run.update(loss=replace(run.accept(plan).loss, acknowledged=run.recovery.loss.acknowledged))
+            loss = replace(run.accept(plan).loss, acknowledged=run.recovery.loss.acknowledged)
+            run.update(loss=loss.with_doubt_of(run.recovery.loss))
         yield from in_order(run, plan.steps)
     except Abort as abort:
         if not run.recovery.cancelled_by:
@@ -146,6 +147,9 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
     # A new installation has the server ID of the member that it replaces, so it would skip its transactions, too.
     if reason := why_cannot_catch_up(replace(server, server_uuid=situation.failed_uuid or server.server_uuid), primary):
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"
+    # No GTID shows the rows that were loaded without a binary log, or came with the backup of the primary.
+    if situation.automatic and server.setback is not None and not server.executed_gtid_set:
+        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{server.key} has lost all its transactions: {rebuild}"
     if reason := why_out_of_order(server, primary, situation.snapshot, situation.cluster.inherited):
         return PlanRefusal.VETO, reason
     return None

@@ -71,7 +71,7 @@ def switchover(run: Run) -> Procedure[None]:
             yield from release_commits(run)
         raise
     if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
-        run.update(loss=Loss(LossState.UNKNOWN, "", doubt).replacing(run.recovery.loss))
+        run.update(loss=Loss(LossState.UNKNOWN, "", doubt).with_doubt_of(run.recovery.loss))
     record_outage(run, can_commit=(yield from complete_promotion(run, promoted)))
 
 

@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Final
 
+from services.recovery.core.cluster.cluster import FORKED, Cluster
 from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, is_absent, silence
 from services.recovery.core.model.plan import (
@@ -39,7 +40,7 @@ from services.recovery.core.servers.positions import (
 )
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
-from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within
+from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within, lost_own
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import (
     NO_FALLBACK,
@@ -88,7 +89,11 @@ def _doubt(situation: Situation, successor: Instance) -> str:
     for key in sorted(situation.maybe_promoted - {successor.key}):
         if not instance_of(situation.snapshot, key).reading.last_check_valid:
             return f"{key} may have been writable for a moment"
-    return situation.cluster.why_rows_may_differ(successor)
+    return situation.cluster.why_rows_may_differ(successor) or _why_forked(situation.cluster, situation.primary)
+
+
+def _why_forked(cluster: Cluster, former: Instance) -> str:
+    return f"{former.key} cannot be compared: {FORKED}" if cluster.is_forked(former) else ""
 
 
 def _loss_of_primary(
@@ -387,7 +392,9 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
     return ""
 
 
-def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None) -> tuple[Loss, ExtraTransactions]:
+def actual_loss(
+    recovery: Recovery, fence: FenceResult, primary: Instance | None, cluster: Cluster
+) -> tuple[Loss, ExtraTransactions]:
     """Return the transactions that only a fenced former primary has: as a loss, and by what clients know of them.
 
     Args:
@@ -401,6 +408,7 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
         return Loss(LossState.UNKNOWN, "", reason, acknowledged=acknowledged), ExtraTransactions(reason=reason)
 
     assert former is not None
+    assert primary is not None
     only_there = comparison.transactions if isinstance(comparison, Has) else empty_set(former.flavor or Flavor.MYSQL)
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
@@ -418,7 +426,20 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
             former.reading.last_checked_time, start_time(former), fence.wrote, fence.was_shut_down
         )
         extra = classify_errant(only_there, acknowledged, history)
-    return Loss(state, str(only_there), proof, acknowledged=acknowledged), extra
+    doubt = _why_forked(cluster, former) or _why_set_back(cluster, former, primary)
+    return Loss(state, str(only_there), proof, acknowledged=acknowledged).with_doubt(doubt), extra
+
+
+def _why_set_back(cluster: Cluster, former: Instance, primary: Instance) -> str:
+    """Return which of its own transactions a former primary has lost, so that later ones may be lost too; else empty.
+
+    The current primary may have lost them as well. For MariaDB, the record has what the successor had at its promotion.
+    """
+    state, inherited = primary.mariadb_gtid_state, cluster.inherited.get(former.key)
+    if state is not None and inherited and cluster.role_of(former.key) in (Role.DEPOSED, Role.FENCED):
+        primary = replace(primary, mariadb_gtid_state=replace(state, binlog_state=f"{state.binlog_state},{inherited}"))
+    lost = lost_own(former, primary)
+    return f"{former.key} has lost its own {lost}, and may have lost later transactions" if lost else ""
 
 
 def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
@@ -433,7 +454,7 @@ def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
 
 def corrected(expected: Loss | None, actual: Loss) -> Loss:
     """Return the loss of a failover after its old primary was compared; a known loss and a doubt both remain."""
-    actual = actual.replacing(expected)
+    actual = actual.with_doubt_of(expected)
     if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
         return actual
     if not actual.gtid_set:
@@ -448,9 +469,11 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     """Return a failover or a switchover with the loss that the first later comparison of its old primary has found.
 
     A closed record cannot be changed. A comparison that finds no acknowledged transaction corrects nothing: the server
-    may have lost some in its crash. Once that server has been a replica, a fence still counts, which shows that clients
-    have kept writing there. So does a rebuild of MariaDB within a day: its `read_only` does not stop every client that
-    still has the old address. What other rebuilds find are errant transactions, as on any replica.
+    may have lost some in its crash. If it is known to have lost some, an unknown loss stays unknown.
+
+    Once that server has been a replica, a fence still counts, which shows that clients have kept writing there. So does
+    a rebuild of MariaDB within a day: its `read_only` does not stop every client that still has the old address. What
+    other rebuilds find are errant transactions, as on any replica.
 
     Args:
         recoveries: Those of its cluster, oldest first, including the failover.
@@ -464,6 +487,8 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
         may_be_clients = is_soon and any(step.dialect.mariadb for step in failover.steps)
         if later.failed != failover.failed or (has_returned and later.kind.attaches and not may_be_clients):
             continue
+        if not has_returned and failover.loss is not None and failover.loss.state is LossState.UNKNOWN:
+            failover = replace(failover, loss=failover.loss.with_doubt_of(later.loss))
         has_returned |= later.kind.attaches and later.state.promoted
         if later.extra is not None and later.loss is not None and later.loss.gtid_set:
             proof = f"corrected by recovery {later.recovery_id}: {later.loss.proof}; {later.extra.reason}"
