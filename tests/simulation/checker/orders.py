@@ -130,7 +130,8 @@ class Orders:
         elif switch := _switch_of(command):
             self._sure_s[switch[0]] = math.inf
         if command.values.get("accept_loss"):
-            self.accepted_successor = command.target
+            # The target of `resume` is a cluster, whose alias may be the endpoint of any former primary.
+            self.accepted_successor = "its only writer" if command.name == "resume" else command.target
 
     def after(self, command: Command, exit_code: Exit) -> None:
         is_done = exit_code is Exit.OK

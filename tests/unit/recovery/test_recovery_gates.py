@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
@@ -19,8 +20,20 @@ from services.shared.advice.advice import by_hand
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
+from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, record_of
+from tests.support.recovery.topologies import (
+    CLUSTER,
+    NOW,
+    READ,
+    UNREADABLE,
+    P,
+    cluster_of,
+    key,
+    primary,
+    record_of,
+    replica,
+)
 
 FINDING: Final = Finding(
     CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True, detect_time=NOW - timedelta(seconds=1)
@@ -340,3 +353,20 @@ def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
     assert blocked is not None
     assert (blocked.blocker, blocked.by, blocked.until_time) == (BlockerKind.PAUSED, "ada", IN_AN_HOUR)
     assert "`primacy resume shop`" in blocked.advice.text
+
+
+@pytest.mark.parametrize(
+    ("old_primary", "advice"),
+    [
+        (primary(reading=READ, read_only=True), r"`primacy resume shop` ends the pause;"),
+        (primary(reading=UNREADABLE), r"`primacy resume shop --accept-loss` .* gives up what it lacks"),
+        (primary(reading=READ), r".* take writes; leave one of them writable, .*; then `primacy resume shop` "),
+    ],
+    ids=["no loss", "unknown loss", "two writers"],
+)
+def test_advice_to_resume_is_rehearsed_after_a_promotion_by_hand(old_primary: Instance, advice: str) -> None:
+    promoted = replace(replica("a"), channels=(), read_only=False)
+    paused = replace(record_of(old_primary, promoted), pause=Pause("ada", "upgrade", IN_AN_HOUR))
+    blocked = first_blocker(FINDING, seen(cluster=cluster_of(old_primary, promoted, record=paused)))
+    assert blocked is not None
+    assert re.match(advice, blocked.advice.text)

@@ -35,7 +35,7 @@ const BUTTONS = {
   Discover: onServer('Discover', actions.discover),
   ForgetMembers: onServer('Forget', actions.forget),
   DeleteServerKey: onServer('Delete the pinned key of', actions.deleteServerKey),
-  ResumeCluster: ({ cluster }) => [`Resume ${cluster}`, () => actions.resume(cluster)],
+  ResumeCluster: ({ cluster, accept_loss: acceptsLoss }) => (acceptsLoss ? [] : [`Resume ${cluster}`, () => actions.resume(cluster)]), // Its dialog accepts no loss.
   EndDowntime: ({ instance, cluster }) => [`End the downtime of ${instance ?? aliasOf(cluster)}`, () => actions.endDowntime(instance ?? cluster)],
   SetPolicy: (request, command) => ['Change the policy', () => actions.setPolicy(request, command)],
   SetSetting: ({ value }) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)],

@@ -20,15 +20,17 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.declarations import resumption
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model import advised
-from services.recovery.core.model.errors import RecoveryForbidden
+from services.recovery.core.model.errors import DeclarationRefused, RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.step import RecoveryState
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
 from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, option_name, value_text
+from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import scope_argument
 
 COUNT_SETTING: Final = "brake.recoveries"
@@ -201,13 +203,24 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
 
 
 def pause(finding: Finding, context: GateContext) -> Closed | None:
-    paused = context.cluster.record.pause if context.cluster.record is not None else None
-    if paused is None or not paused.is_active(context.now):
+    record = context.cluster.record
+    if record is None or (paused := record.pause) is None or not paused.is_active(context.now):
         return None
     until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
     reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"
-    advice = Advice.of(advised.resume(finding.cluster_alias or finding.cluster_id))
+    advice = _end_of_pause(finding.cluster_alias or finding.cluster_id, record, context.cluster.servers)
     return Closed(BlockerKind.PAUSED, reason, advice, paused.end_time, paused.owner)
+
+
+def _end_of_pause(name: str, record: ClusterRecord, servers: Sequence[Instance]) -> Advice:
+    """Return how a pause ends, by the check of that request on the last readings: roles may have changed during it."""
+    try:
+        declaration = resumption(record, servers)
+    except DeclarationRefused as refusal:
+        return by_hand(str(refusal)).then(advised.resume(name))
+    if declaration.primary is not None and declaration.abandoned:
+        return Advice.of(advised.resume_with_loss(name, declaration.primary.key))
+    return Advice.of(advised.resume(name))
 
 
 def downtime(finding: Finding, context: GateContext) -> Closed | None:

@@ -143,6 +143,12 @@ def resume(cluster: str) -> Request:
     return Request.of(_CLUSTER + "ResumeCluster", {"cluster": cluster}, "resume", cluster).that("ends the pause")
 
 
+def resume_with_loss(cluster: str, successor: InstanceKey) -> Request:
+    fields = {"cluster": cluster, "accept_loss": True}
+    request = Request.of(_CLUSTER + "ResumeCluster", fields, "resume", cluster, "--accept-loss")
+    return request.that(f"ends the pause with {successor} as the primary", gives_up="what it lacks")
+
+
 def accept_upstream(cluster: str, channel: str) -> Request:
     fields = {"cluster": cluster, "channel": channel}
     return Request.of(
