@@ -167,6 +167,8 @@ class World:
     @contextmanager
     def cut(self, what: str | tuple[str, str]) -> Iterator[None]:
         """Drop all packets of a host, those between a site and the others, or those between two hosts."""
+        for server in self.servers:  # A connection whose end the source has noticed must not be listed again.
+            server.dumps = server.replicas
         self._cuts[what] += 1
         self.changed()
         try:
