@@ -520,6 +520,20 @@ def test_primary_that_was_never_read_is_deposed_by_its_address() -> None:
     assert started(decided(UP, BY_HAND, record=record)) == (Row.DEPOSED, FENCE, "a")
 
 
+WRITABLE_PAIR = (
+    replace(UP, channels=replica("x", source=A.key, **ON).channels, co_primary=True),
+    replace(A, read_only=False, co_primary=True),
+)
+
+
+def test_writable_co_primary_is_an_alarm_unless_it_is_declared() -> None:
+    (wait,) = decided(*WRITABLE_PAIR).waits
+    assert wait.is_alarm
+    assert wait.blocked.advice.text.startswith("`primacy server read-only a:3306 on`")
+    assert not decided(*WRITABLE_PAIR, record=replace(record_of(UP, A), partner=A.server_uuid)).waits
+    assert not decided(WRITABLE_PAIR[0], replace(A, co_primary=True)).waits
+
+
 def test_only_a_declared_co_primary_may_return_writable() -> None:
     pair = replace(UP, channels=replica("x", source=A.key, **ON).channels, co_primary=True), replace(A, read_only=False)
     assert started(decided(*pair, role=Role.DEPOSED)) == (Row.DEPOSED, FENCE, "a")
@@ -678,6 +692,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, settings=ServerSettings(offline_mode=True)), A), {"record": OWED},
         Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY,
     ),
+    "a co-primary is made writable": (WRITABLE_PAIR, {}, Row.UNDECLARED_WRITER, {"a": Role.REPLICA}),
     "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.REPORTED, {}),
     "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.CANNOT_REJOIN, RecoveryKind.REBUILD),
     "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.REBUILD, RecoveryKind.REBUILD),

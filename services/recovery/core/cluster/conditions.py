@@ -211,6 +211,12 @@ def may_write_by_design(member: Member, known: DecisionInput) -> bool:
     return is_receiving(reading, primary.key) and is_receiving(primary, member.key)
 
 
+def is_undeclared_co_primary(member: Member, known: DecisionInput) -> bool:
+    """It and its source replicate from each other, and `primacy cluster partner set` has not declared it."""
+    assert member.reading is not None
+    return member.reading.co_primary and member.record.server_uuid != known.cluster.partner
+
+
 # Replicas.
 
 

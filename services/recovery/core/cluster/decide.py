@@ -125,6 +125,13 @@ WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
     Rule(Row.PROMOTION_UNDONE, CLAIMED, SAME, [it.takes_writes, it.was_left_in_doubt, it.is_overtaken], do.undo),
     Rule(Row.RIVAL, CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice),
+    Rule(
+        Row.UNDECLARED_WRITER,
+        REPLICAS,
+        RESPONDS,
+        [it.is_writable, it.is_undeclared_co_primary, it.primary_is_in_service],
+        do.advise_read_only,
+    ),
 )
 """No member but the primary takes writes, unless an operator has promoted it, or it can be adopted."""
 

@@ -74,6 +74,7 @@ class Row(enum.Enum):
     FENCE_BYPASSED = enum.auto()
     PROMOTION_UNDONE = enum.auto()
     RIVAL = enum.auto()
+    UNDECLARED_WRITER = enum.auto()
 
     OTHER_WRITER = enum.auto()
     BESIDE_RIVAL = enum.auto()
@@ -108,7 +109,7 @@ class Row(enum.Enum):
 
 
 _ALARMS: Final = range(Row.RIVAL.value, Row.REPORTED.value + 1)
-"""The rows about rivals and about the primary."""
+"""The rows about other writers and about the primary."""
 _CODES: Final = {
     RecoveryKind.DEAD_PRIMARY: "DeadMaster",
     RecoveryKind.FORMER_PRIMARY: "NeedsFence",
@@ -251,7 +252,7 @@ class DecisionInput:
         return self.plan(Action(Row.REPORTED, finding, target, is_requested=True))
 
     def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
-        """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between rivals."""
+        """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between writers."""
         code = _CODE_OF_RIVALS if kind is None else _CODES[kind]
         blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, advice)
         return Wait(row, blocked, blocked)

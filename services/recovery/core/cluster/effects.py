@@ -205,6 +205,11 @@ def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wa
         yield known.wait(row, None, member.key, *remedies.of_rivals(known))
 
 
+def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice is to make it read-only, or to declare it."""
+    yield known.wait(row, None, member.key, *remedies.of_undeclared_writer(known, member))
+
+
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice names the most complete member, for `adopt`."""
     remedy = remedies.of_missing_replica(known, evidence.manual_candidates(known))

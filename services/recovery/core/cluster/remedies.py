@@ -115,6 +115,14 @@ def _most_complete(members: Sequence[Member]) -> list[Member]:
     return sorted(members, key=lacking)
 
 
+def of_undeclared_writer(known: DecisionInput, member: Member) -> tuple[str, Advice]:
+    key = member.key
+    reason = f"{key} is writable beside the primary {known.primary.key}, and is not its declared co-primary"
+    checked = ChangeRequest(ChangeKind.SET_READ_ONLY, key, read_only=True)
+    demotion = rehearsed.change(known, checked, advised.read_only(key, on=True))
+    return reason, demotion | Advice.of(advised.set_partner(key), when="both are meant to take writes")
+
+
 def of_missing_replica(known: DecisionInput, candidates: Sequence[Member]) -> tuple[str, Advice]:
     primary, adoption = known.primary.key, rehearsed.adoption(known, _most_complete(candidates)[0])
     failure = "has lost transactions in a restart" if known.primary.has_restarted else "has failed"

@@ -135,6 +135,11 @@ def split(server: InstanceKey) -> Request:
     return request.that("keeps it as a cluster of its own")
 
 
+def set_partner(server: InstanceKey) -> Request:
+    fields = {"cluster": server, "instance": server}
+    return Request.of(_CLUSTER + "SetPartner", fields, "cluster", "partner", "set", server)
+
+
 def forget(server: InstanceKey) -> Request:
     return Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "server", "forget", server)
 
