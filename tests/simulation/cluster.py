@@ -166,7 +166,10 @@ class Cluster:
                 for server in (replica, self.rightful)
             )
             extra.update(entry for entry, expected in zip(own, due, strict=False) if entry != expected)
-        return any(transaction.domain == replica.domain for transaction in extra)
+        # A rewind of MariaDB removes a committed transaction from the log, but not its row.
+        unlogged = replica.data.rows.difference(entry.row for entry in replica.data.history)
+        has_extra_rows = not unlogged <= self.rightful.data.rows
+        return has_extra_rows or any(transaction.domain == replica.domain for transaction in extra)
 
     def standby_of(self, server: Server) -> str:
         """Return the standby that a member belongs to; empty = none."""
