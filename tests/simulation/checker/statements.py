@@ -305,7 +305,8 @@ class Statements:
         """Require that the alarms about the servers of a whole cluster end."""
         truth, deadline_s = self._truth, self._truth.world.now_s + _EVIDENCE_S
         primary, is_missed = cluster.rightful, any(member.is_gone for member in cluster.members) or cluster.strays
-        is_unaccepted = cluster.imports_on(primary) and not truth.orders.has_accepted_import
+        # The import was accepted without filters, and that of an option file applies to every channel.
+        is_unaccepted = cluster.imports_on(primary) and (primary.has_filter or not truth.orders.has_accepted_import)
         if is_missed or is_unaccepted or (primary.data.channel is not None and not primary.channel.replicates):
             return
         is_special = any(member.has_filter or member.has_lost_data or member.copies for member in cluster.members)

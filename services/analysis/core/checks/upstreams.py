@@ -54,7 +54,9 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
                 yield _about(server, channel, f"would have the source {upstream.channel.source} on a new primary")
             elif changed := changed_options(channel, upstream.channel):
                 problem = f"differs in its {' and '.join(changed)} from what a new primary would get"
-                restore = by_hand("set them again, also in the option file").when("a restart has reset the filters")
+                restore = by_hand("set the accepted ones, also in the option file").when(
+                    "a restart or a promotion has changed the filters"
+                )
                 yield _about(server, channel, problem, restore if "filters" in changed else NO_ADVICE)
 
 
