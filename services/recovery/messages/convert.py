@@ -25,6 +25,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from services.recovery.controller.policy import EffectiveState
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.cluster.record import (
+    LONGEST_POSITION,
     Closure,
     ClusterRecord,
     Drain,
@@ -320,8 +321,6 @@ pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
 closure_to_proto, _closure_from_proto = mapping(Closure, cluster_pb2.Closure)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
 planned_work_to_proto, _planned_work_from_proto = mapping(PlannedWork, cluster_pb2.PlannedWork)
-_LONGEST_POSITION: Final = 16_000
-"""Maximum length of a position in the record of a cluster."""
 
 
 def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
@@ -450,9 +449,7 @@ def members_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.Cluste
     """Return members as messages. A position that is too long becomes unknown, so that the role is still stored."""
     messages = []
     for member in members:
-        message = _with_stop_cause(
-            member if len(member.position) <= _LONGEST_POSITION else replace(member, position="")
-        )
+        message = _with_stop_cause(member if len(member.position) <= LONGEST_POSITION else replace(member, position=""))
         message.failed_kind = member.failed_kind.value if member.failed_kind is not None else ""
         if member.acknowledged is not None:
             message.acknowledged = _acknowledged_to_proto(member.acknowledged).SerializeToString()

@@ -825,6 +825,8 @@ def test_mark_of_filters_reaches_the_replicas_below_and_outlasts_a_move() -> Non
     )
     assert marks(decided(UP, moved, record=record)) == {"a": (True, gtids(100))}
     assert not as_primary(record, moved).filtered
+    too_long = replace(moved, executed_gtid_set=",".join(f"{uuid(number)}:1" for number in range(1000, 1500)))
+    assert all(not note.filtered_until for note in decided(UP, too_long, record=record).notes)
 
 
 def decided_during_rebuild(deposed: Instance) -> Decision:

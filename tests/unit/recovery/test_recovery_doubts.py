@@ -14,6 +14,7 @@ from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.standby_declarations import standby
 from services.recovery.core.cluster.standbys import tops_of
+from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
@@ -185,7 +186,12 @@ def test_mariadb_member_that_has_lost_all_its_data_is_rejoined_only_by_request(
     assert ("primacy server rebuild" in plan.refusal_reason, plan.successor is None) == (is_refused, is_refused)
 
 
-@MARKS
+def test_filtered_member_cannot_become_the_primary_of_a_standby() -> None:
+    with pytest.raises(DeclarationRefused, match="has replicated through some"):
+        standby(marked(A, filtered=True), "shop", [primary(reading=READ), B], [A], "dr", None)
+
+
+@pytest.mark.parametrize("mark", [{"skipped": "0-1-7"}, {"forked": True}, {"has_privileged_clients": True}], ids=str)
 @pytest.mark.parametrize("is_diverged", [False, True])
 def test_member_keeps_its_marks_in_a_standby(mark: dict[str, Any], is_diverged: bool) -> None:
     top = replace(A, channels=(), executed_gtid_set=gtids(101)) if is_diverged else A

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.record import LONGEST_POSITION, MemberRecord
 from services.recovery.core.servers.positions import executed, received
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.topology.role import Role
@@ -30,7 +30,8 @@ def with_filter_mark(member: Member, cluster: Cluster) -> MemberRecord:
     if not record.filtered or record.filtered_until or has_filters(reading) is None:
         return record
     has = received(reading, reading.sources[0]) if reading.sources else executed(reading)
-    return replace(record, filtered_until=str(has or ""))
+    until = str(has or "")
+    return replace(record, filtered_until=until) if len(until) <= LONGEST_POSITION else record
 
 
 def _applies_filters(member: Member, cluster: Cluster) -> bool:

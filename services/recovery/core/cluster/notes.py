@@ -64,11 +64,17 @@ def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
-    """Return a new record of a server, which keeps only whether it is forked or filtered, and what it has skipped."""
+    """Return a new record of a server, which keeps only the marks on its data, and that of privileged clients."""
     forked = record is not None and is_forked(record.member(server.server_uuid), server)
     known = _member(record, server)
     return MemberRecord(
-        server.server_uuid, server.key, role, forked=forked, skipped=known.skipped, filtered=known.filtered
+        server.server_uuid,
+        server.key,
+        role,
+        forked=forked,
+        skipped=known.skipped,
+        filtered=known.filtered,
+        has_privileged_clients=known.has_privileged_clients,
     )
 
 

@@ -16,6 +16,9 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
+LONGEST_POSITION: Final = 16_000
+"""The most characters that consensus stores of a position in the record of a cluster."""
+
 
 class StopCause(enum.Enum):
     """Why the replication of a member has stopped. A restart erases the evidence, so the record keeps the cause."""

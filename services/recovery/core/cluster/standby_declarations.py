@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
+from services.recovery.core.cluster.classify import is_filtered
 from services.recovery.core.cluster.declarations import Declaration, branch_of
 from services.recovery.core.cluster.notes import with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
@@ -13,7 +14,7 @@ from services.recovery.core.cluster.situation import silence
 from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import rebuild_order
-from services.recovery.core.servers.replicate_from import has_filters, why_not_replicate_from
+from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.shared.mysql.extra_transactions import (
     Has,
     Same,
@@ -62,7 +63,7 @@ def standby(
         raise DeclarationRefused(f"{name} is the name of the cluster itself: choose another one with --name")
     if record.partner or (merged is not None and (merged.partner or merged.subclusters)):
         raise DeclarationRefused("a cluster with a co-primary has no standby, and a standby has neither of them")
-    _require_reversible(primary, top, (*servers, *joining))
+    _require_reversible(record, primary, top, (*servers, *joining))
     diverged = set() if is_attached(top, servers) else _diverged(primary, joining, alias, rebuild=rebuild)
     if diverged and primary.flavor is Flavor.MARIADB and record.member(top.server_uuid) is None and not force:
         raise DeclarationRefused(
@@ -104,7 +105,7 @@ def is_attached(top: Instance, servers: Sequence[Instance]) -> bool:
     return any(channel.source == server.key for channel in (*top.channels, *top.upstreams) for server in servers)
 
 
-def _require_reversible(primary: Instance, top: Instance, servers: Sequence[Instance]) -> None:
+def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance, servers: Sequence[Instance]) -> None:
     """Require that every server can change its source by GTID, and that the two primaries can exchange their roles."""
     if silent := silence(top):
         raise DeclarationRefused(f"{top.key} {silent}")
@@ -114,8 +115,8 @@ def _require_reversible(primary: Instance, top: Instance, servers: Sequence[Inst
         if server.reading.last_check_valid and (obstacle := _why_no_gtid(server, primary)):
             raise DeclarationRefused(f"a standby needs GTIDs on all servers; {server.key}: {obstacle}")
     for source in (primary, top):
-        if (no_source := why_no_source(source)) or has_filters(source):
-            obstacle = no_source[1] if no_source else "it has replication filters"
+        if (no_source := why_no_source(source)) or is_filtered(record.member(source.server_uuid), source):
+            obstacle = no_source[1] if no_source else "it has replication filters, or has replicated through some"
             raise DeclarationRefused(f"{source.key} cannot pass on all transactions: {obstacle}")
     if obstacle := why_not_replicate_from(top, primary):
         raise DeclarationRefused(f"{top.key} cannot replicate from {primary.key}: {obstacle}")
