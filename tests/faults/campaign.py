@@ -117,6 +117,7 @@ async def _run_faults(sites: Sites, checker: Checker) -> bool:
             await checker.check_success(sites.servers if healthy else ())
             await checker.check_health()
         outcome.note("the faults end")
+        await nemesis.release_locks()
     return healthy
 
 

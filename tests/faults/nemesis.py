@@ -41,9 +41,17 @@ class Nemesis:
         self._note = checker.outcome.note
         self._chance = chance
         self._undo = undo
+        self._locks = undo.push_async_exit(contextlib.AsyncExitStack())
         self._primary = checker.first_primary
         self._agents: list[Agent] = []
         self._fences = self._count_fences()
+
+    async def release_locks(self) -> None:
+        """End the sessions that hold locks, before the other faults.
+
+        A lock can keep a failover open, and with it the block on the port of the old primary, for which a start waits.
+        """
+        await self._locks.aclose()
 
     async def inject_in_rescue(self, fault: Fault) -> None:
         """Start a fault within 0.1 s after the agent of the first primary has fenced it, if it does."""
@@ -315,7 +323,7 @@ class Nemesis:
 
     async def _occupy(self, server: Server, *statements: str) -> None:
         self._checker.busy_until.setdefault(server, 0)
-        await self._undo.enter_async_context(server.session(*statements))
+        await self._locks.enter_async_context(server.session(*statements))
 
     async def _set_connection_limit(self, server: Server, limit: str) -> None:
         async def attempt() -> bool:
