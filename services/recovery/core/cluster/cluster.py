@@ -118,6 +118,9 @@ class Cluster:
         record = self.record_at(key)
         return None if record is None else record.role
 
+    def _record_of(self, server: Instance) -> MemberRecord | None:
+        return None if self.record is None else self.record.member(server.server_uuid)
+
     def member_of(self, record: MemberRecord) -> Member:
         """Return a member with its reading. Only the primary must be at its recorded address."""
         snapshot, at_address = self.snapshot, self.snapshot.at(record.endpoint)
@@ -173,24 +176,24 @@ class Cluster:
 
     def is_forked(self, server: Instance) -> bool:
         """Return whether the GTIDs of a server may name other rows than elsewhere. It is no donor and no candidate."""
-        return is_forked(None if self.record is None else self.record.member(server.server_uuid), server)
+        return is_forked(self._record_of(server), server)
 
     def skipped_by(self, server: Instance) -> str:
         """Return the writes that a MariaDB member lacks, although its position is past them; empty = none."""
-        member = None if self.record is None else self.record.member(server.server_uuid)
+        member = self._record_of(server)
         return "" if member is None else member.skipped
 
     def is_filtered(self, server: Instance) -> bool | None:
         """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
-        return is_filtered(None if self.record is None else self.record.member(server.server_uuid), server)
+        return is_filtered(self._record_of(server), server)
 
     def why_rows_may_differ(self, server: Instance) -> str:
         """Return why a server may lack rows of the transactions that it counts as executed; empty = it has them."""
-        return why_rows_may_differ(None if self.record is None else self.record.member(server.server_uuid), server)
+        return why_rows_may_differ(self._record_of(server), server)
 
     def filtered_until(self, server: Instance) -> str:
         """Return the GTID set after which the transactions of a filtered member are complete; empty = not known."""
-        member = None if self.record is None else self.record.member(server.server_uuid)
+        member = self._record_of(server)
         return "" if member is None else member.filtered_until
 
     def recorded_position(self, key: InstanceKey) -> str:
@@ -228,7 +231,7 @@ class Cluster:
 
     def may_import(self, primary: Instance) -> bool:
         """Return whether imports may start on a primary: a restored channel could deliver the same transactions."""
-        record = None if self.record is None else self.record.member(primary.server_uuid)
+        record = self._record_of(primary)
         is_confirmed = record is not None and match_process(primary, record.process) is ProcessMatch.SAME
         has_stray_channel = any(self.is_stray_source(channel.source) for channel in primary.channels)
         return not has_stray_channel or (is_confirmed and primary.is_top)
