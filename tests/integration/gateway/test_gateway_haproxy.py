@@ -25,7 +25,7 @@ from lab.packages import PackageSource
 from lab.ports import ports_in_a_row
 from services.ctl.commands.routing import relay_process, reload_haproxy
 from services.ctl.failure import CtlError
-from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
+from services.ctl.views.haproxy import PROCESS_PATH, Gateways, RoutedCluster, configuration
 from tests.support.http import fetch
 
 _FAILURE_TIMEOUT_S = 4
@@ -154,7 +154,9 @@ async def _held_connection(site: _Site) -> asyncio.Task[int | None]:
     async def attempt() -> asyncio.Task[int | None] | None:
         await site.writer.close()
         reaching = asyncio.create_task(site.writer.reaches())
-        return None if (await asyncio.wait([reaching], timeout=0.5))[0] else reaching
+        if not (await asyncio.wait([reaching], timeout=0.25))[0]:
+            await fetch(site.relay_port, PROCESS_PATH)  # An HAProxy that stands still only seems to hold it.
+        return None if (await asyncio.wait([reaching], timeout=0.25))[0] else reaching
 
     held = await eventually(attempt, within=20)
     assert held is not None

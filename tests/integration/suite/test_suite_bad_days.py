@@ -17,6 +17,8 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
+from pymysql import Connection
+from pymysql.cursors import DictCursor
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
@@ -57,8 +59,15 @@ async def knows(suite: Suite, fleet: Fleet, *primaries: LabInstance) -> None:
     await eventually(all_do, within=60, retry_on=(grpc.aio.AioRpcError, AssertionError, KeyError), message=suite.logs)
 
 
-async def stuck(suite: Suite, fleet: Fleet, primary: LabInstance, replicas: Sequence[LabInstance]) -> object:
-    """Kill a primary and let its failover wait for the relay log of the first replica; return what it waits for."""
+async def stuck(
+    suite: Suite, fleet: Fleet, primary: LabInstance, replicas: Sequence[LabInstance]
+) -> tuple[SuiteNode, Connection[DictCursor]]:
+    """Kill a primary and let its failover wait for the relay log of the first replica.
+
+    Returns:
+        The node that runs the failover, by its record: on a busy machine, the leader may change at any time before.
+        And the connection that holds the lock for which it waits.
+    """
     first, second = replicas
     await second.execute("STOP REPLICA IO_THREAD")
     blocker = await asyncio.to_thread(first.connect, account=fleet.credentials.root)
@@ -68,13 +77,17 @@ async def stuck(suite: Suite, fleet: Fleet, primary: LabInstance, replicas: Sequ
     await eventually(partial(has_unapplied, first), within=20)
     leader = await suite.leader()
     primary.kill()
+    waiting = (pb.STEP_KIND_APPLY, first.endpoint, pb.Step.STATE_RUNNING)
 
-    async def drains() -> bool:
+    async def waiting_node() -> SuiteNode | None:
         found = await recovery_of(leader, primary)
-        return found is not None and any(step.kind == pb.STEP_KIND_APPLY for step in found.steps)
+        if found is None or waiting not in [(step.kind, step.instance, step.state) for step in found.steps]:
+            return None
+        return next(node for node in suite.nodes if node.name == found.node)
 
-    await eventually(drains, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-    return blocker
+    node = await eventually(waiting_node, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+    assert node is not None
+    return node, blocker
 
 
 async def adopted(suite: Suite, primary: LabInstance, before: SuiteNode) -> SuiteNode:
@@ -99,7 +112,8 @@ async def assert_one_story(
     assert recovery.successor == successor.endpoint
     promoted = [step for step in recovery.steps if step.kind == pb.STEP_KIND_PROMOTE]
     assert [step.state for step in promoted].count(pb.Step.STATE_DONE) == 1, MessageToJson(recovery)
-    assert any(step.state == pb.Step.STATE_UNKNOWN for step in recovery.steps), "the first leader said nothing more"
+    # The first leader said nothing more.
+    assert any(step.state == pb.Step.STATE_UNKNOWN for step in recovery.steps), MessageToJson(recovery)
     assert await writable((successor, *others)) == [successor]
     for each in others:
         await eventually(partial(has, each, 1), within=20)
@@ -113,13 +127,12 @@ async def has(instance: LabInstance, number: int) -> bool:
 async def leader_is_paused_in_the_middle(suite: Suite, fleet: Fleet) -> None:
     """Its recovery process stands still for ten seconds: another node finishes, and it does nothing when it wakes."""
     p, a, b = (fleet[name] for name in ("p", "a", "b"))
-    leader = await suite.leader()
+    leader, blocker = await stuck(suite, fleet, p, (a, b))
     process = leader.processes[Service.RECOVERY]
-    blocker = await stuck(suite, fleet, p, (a, b))
     process.signal(signal.SIGSTOP)
     paused = time.monotonic()
     await adopted(suite, p, leader)
-    blocker.close()  # type: ignore[attr-defined]
+    blocker.close()
     others = [node for node in suite.nodes if node is not leader]
 
     async def over() -> bool:
@@ -143,11 +156,10 @@ async def leader_loses_its_quorum_in_the_middle(suite: Suite, fleet: Fleet) -> N
     """Cut off from its peers between two steps it stops; another node goes on where it stood."""
     q, c, d = (fleet[name] for name in ("q", "c", "d"))
     await knows(suite, fleet, fleet["a"], q)
-    cut_off = await suite.leader()
-    blocker = await stuck(suite, fleet, q, (c, d))
+    cut_off, blocker = await stuck(suite, fleet, q, (c, d))
     await suite.isolate(cut_off)
     goes_on = await adopted(suite, q, cut_off)
-    blocker.close()  # type: ignore[attr-defined]
+    blocker.close()
     await eventually(lambda: promoted(c), within=30, message=suite.logs)
     await suite.heal()
     recovery = await assert_one_story(suite, q, c, [d])
