@@ -47,9 +47,10 @@ class Nemesis:
         self._fences = self._count_fences()
 
     async def release_locks(self) -> None:
-        """End the sessions that hold locks, before the other faults.
+        """End the sessions that hold locks on MariaDB, before the other faults.
 
-        A lock can keep a failover open, and with it the block on the port of the old primary, for which a start waits.
+        Unless semi-sync depends on the locked replica, a failover waits about 90 s for its applier to stop. The port of
+        the old primary stays blocked meanwhile, for longer than a start waits.
         """
         await self._locks.aclose()
 
@@ -323,7 +324,7 @@ class Nemesis:
 
     async def _occupy(self, server: Server, *statements: str) -> None:
         self._checker.busy_until.setdefault(server, 0)
-        await self._locks.enter_async_context(server.session(*statements))
+        await (self._locks if server.mariadb else self._undo).enter_async_context(server.session(*statements))
 
     async def _set_connection_limit(self, server: Server, limit: str) -> None:
         async def attempt() -> bool:

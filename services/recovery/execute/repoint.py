@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import applied_all, channel_from
+from services.recovery.core.servers.positions import applied_all, channel_from, executed, unapplied, without
 from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
@@ -23,6 +23,7 @@ from services.recovery.execute.work import (
     StillStopping,
     Work,
     end_application_sessions,
+    is_applying,
     keep_read_lock,
 )
 from services.shared.mysql.errors import MysqlError
@@ -30,6 +31,7 @@ from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import SemiSync
 
 
 def repoint(work: Work[RepointCommand]) -> StepResult:
@@ -59,13 +61,13 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
     switches = (Ahead.SEMI_SYNC,) if work.command.step.operations_of(SetSemiSync) else ()
-    obstacles = (Ahead.HALF_TRANSACTION, Ahead.READ_LOCK) if work.session.dialect.names_transactions else ()
-    work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS, *obstacles)
+    halves = (Ahead.HALF_TRANSACTION,) if work.session.dialect.names_transactions else ()
+    work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS, *halves)
     state = work.session.read_settings(work.read())
     before, channel = channel_from(state, source), channel_from(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
-    keeps_applier = _can_keep_applier(work, state, source)
+    keeps_applier = _can_keep_applier(work, state, source, successor)
     set_replica_side(work, state)
     planned = tuple(
         operation
@@ -81,7 +83,8 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
                 _repoint_from_promotion_position(work, stop, change.keeping(state), start)
             case (StopReplica(), ChangeSource() as change, StartReplica() as start) if keeps_applier:
-                sent = change.of_receiver(), start
+                freeze = sequences.stop_receiving(state, source) if receives(state, source) else ()
+                sent = *freeze, change.of_receiver(), start
                 interpret(work, sent, state)
                 settings = (operation for operation in work.command.step.operations if operation not in planned)
                 return replace(await_connected(work, successor, before), operations=(*settings, *sent))
@@ -91,44 +94,80 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             case _:
                 return work.failed(f"its channel from {successor} no longer exists", planned)
     except StepFailed as failed:
-        if isinstance(failed.refusal, StillStopping):
+        if isinstance(failed.refusal, StillStopping) and (_do_commits_wait(work) or _delays_semi_sync(work)):
             _end_blockers(work)
         return work.later(failed)
     return await_connected(work, successor, channel or before)
 
 
-def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey) -> bool:
-    """Return whether a frozen replica needs no stop of its applier: its relay log has nothing that must be deleted.
+def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new_source: InstanceKey) -> bool:
+    """Return whether a replica is re-pointed while its applier runs: its relay log has nothing that must be deleted.
 
-    MySQL 8.4 needs about 60 ms to start a parallel applier, and the IO thread does not complete its login meanwhile.
-    MariaDB changes a source only while both threads are stopped.
+    A stop waits for the current transaction, and so for any lock that blocks it. And MySQL 8.4 needs about 60 ms to
+    start a parallel applier, in which the IO thread does not complete its login. MariaDB changes a source only while
+    both threads are stopped.
     """
     channel = channel_from(replica, source)
     if channel is None or not channel.gtid_positioning or not work.session.dialect.names_transactions:
         return False
-    is_frozen = channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.ON
-    if not is_frozen or not applied_all(replica, source):
+    backlog = unapplied(replica, source)
+    if backlog is None or channel.sql_state is not ThreadState.ON or work.session.has_half_transaction():
         return False
-    return not work.session.has_half_transaction() and not work.session.is_locked()
+    if not backlog:
+        return channel.io_state is ThreadState.OFF
+    if channel.sql_delay:  # A stop interrupts the delay.
+        return False
+    present = _read_other(work, new_source)
+    return present is not None and not without(backlog, executed(present))
 
 
-def _end_blockers(work: Work[RepointCommand]) -> None:
-    """Kill the application sessions of a replica whose applier is stuck, if commits wait for this replica.
+def _end_blockers(work: AnyWork) -> None:
+    """Kill the application sessions of a replica, unless its applier executes.
 
-    An applier that waits for a lock cannot be stopped, and a backup may hold that lock for hours.
+    An applier that waits for a lock cannot be stopped, and a backup may hold that lock for hours. A kill of the applier
+    is no alternative: changes of tables without transactions would be applied twice.
     """
-    successor = work.command.step.source or work.command.successor
-    acknowledges = work.session.read_semi_sync(work.instance).semi_sync.replica_enabled
-    acknowledges = acknowledges or any(switch.replica for switch in work.command.step.operations_of(SetSemiSync))
-    if not acknowledges or work.session.applier_activity():
-        return
-    try:
-        with work.reader(successor) as session:
-            semi_sync = session.read_semi_sync(Instance(successor)).semi_sync
-    except MysqlError:
-        return
-    if semi_sync.lacks_replicas and semi_sync.source_status:
+    if not work.session.applier_activity():
         end_application_sessions(work)
+
+
+def _do_commits_wait(work: Work[RepointCommand]) -> bool:
+    """Return whether commits on the new source wait for an acknowledgement that this replica can send."""
+    acknowledges = work.session.read_semi_sync(work.instance).semi_sync.replica_enabled
+    if not acknowledges and not any(switch.replica for switch in work.command.step.operations_of(SetSemiSync)):
+        return False
+    semi_sync = _semi_sync_of(work, work.command.step.source or work.command.successor)
+    return semi_sync.lacks_replicas and bool(semi_sync.source_status)
+
+
+def _delays_semi_sync(work: Work[RepointCommand]) -> bool:
+    """Return whether an applier that has not stopped keeps semi-sync off: it is enabled after the last re-point.
+
+    An applier without work is not the cause: its stop waits for that of the IO thread.
+    """
+    if work.command.recovery.semi_sync_source is None:
+        return False
+    replica, source = work.read(), work.command.source
+    has_work = is_applying(replica) and applied_all(replica, source) is False and not configured_delay(replica)
+    return has_work and _semi_sync_of(work, work.command.successor).source_enabled is False
+
+
+def _semi_sync_of(work: AnyWork, server: InstanceKey) -> SemiSync:
+    """Return the semi-sync state of another server; all of it is unknown if the server cannot be read."""
+    try:
+        with work.reader(server) as session:
+            return session.read_semi_sync(Instance(server)).semi_sync
+    except MysqlError:
+        return SemiSync()
+
+
+def _read_other(work: AnyWork, server: InstanceKey) -> Instance | None:
+    """Return another server as it is now; None if it cannot be read."""
+    try:
+        with work.reader(server) as session:
+            return session.read_server(Instance(server))
+    except MysqlError:
+        return None
 
 
 def set_replica_side(work: AnyWork, replica: Instance | None = None) -> None:
@@ -158,7 +197,7 @@ def _apply_relay_log(work: Work[RepointCommand], state: Instance) -> None:
     if not receives(state, source) and not applied_all(state, source):
         after = when_applied(work, source)
         has_stalled = after.executed_gtid_set == state.executed_gtid_set and not applied_all(after, source)
-        if has_stalled and not configured_delay(state):
+        if has_stalled and not configured_delay(state) and _do_commits_wait(work):
             _end_blockers(work)
 
 
@@ -212,11 +251,8 @@ def _errant_gtids(work: Work[RepointCommand]) -> str:
     """Return the errant transactions of an old primary; empty if there are none, or if they are not known."""
     if work.command.recovery.promotion_position is not None:
         return ""  # Without GTID the end of its binary log shows this: see `_place`.
-    state = work.read()
-    try:
-        with work.reader(work.command.successor) as session:
-            present = session.read_server(Instance(session.key))
-    except MysqlError:
+    state, present = work.read(), _read_other(work, work.command.successor)
+    if present is None:
         return ""
     extra = compare(state, present)  # Nothing is deleted, and the loss of the recovery covers what is unknown.
     return str(extra.transactions) if isinstance(extra, Has) else ""

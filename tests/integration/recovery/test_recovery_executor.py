@@ -33,7 +33,7 @@ from services.recovery.execute.session import LOCK
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.instance import PromotionRule
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, SemiSync
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import (
     PATIENT,
@@ -430,6 +430,38 @@ async def test_backup_that_holds_the_read_lock_gives_way_to_a_promotion(deploy: 
         assert finished.state is RecoveryState.SUCCEEDED, told(finished)
         await insert(r1, 3)
         reader.ping(reconnect=False)  # Who cannot have taken the lock stays connected.
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_lock_on_the_other_replica_does_not_keep_semi_sync_off(deploy: Deploy, flavor: Flavor) -> None:
+    node_state = await deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
+    p, r1, r2 = node_state.fleet
+    if flavor is Flavor.MARIADB:
+        node_state.limit(stopping=timedelta(seconds=2))
+    node_state.know(p, semi_sync=SemiSync(source_enabled=True))
+    node_state.know(r1, semi_sync=SemiSync(source_enabled=False))
+    node_state.know(r2, semi_sync=SemiSync(replica_enabled=True), promotion_rule=PromotionRule.MUST_NOT)
+    with r2.connect() as report:
+        report.query("BEGIN")
+        report.query("SELECT * FROM app.writes")
+        await p.execute("ALTER TABLE app.writes FORCE")
+        await insert(p, 1)
+        await eventually(partial(has_received_all, r2, p), within=10)
+        await eventually(partial(rows, r1), within=10)
+        p.kill()
+
+        finished = await node_state.recover()
+
+        assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), told(finished)
+        await insert(r1, 2)
+        assert await r1.status(f"Rpl_semi_sync_{'source' if flavor is Flavor.MYSQL else 'master'}_yes_tx") != "0"
+        if flavor is Flavor.MYSQL:  # Its applier was not stopped, so the report continues.
+            report.ping(reconnect=False)
+
+    async def has_applied() -> bool:
+        return await rows(r2) == [1, 2]
+
+    await eventually(has_applied, within=10)
 
 
 async def name_connection(replica: LabInstance, name: str) -> None:
