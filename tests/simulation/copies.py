@@ -81,6 +81,9 @@ class RebuildHook(hook_pb2_grpc.HookServiceServicer):
         self._world.operations[server.host].append(f"hook: copy of {request.event.donor}")
         donor, binds_all = InstanceKey.parse(request.event.donor), server.release.mariadb and not self._is_careless
         copying = self._world.spawn(copy_data(server, donor, self._witness, binds_all=binds_all))
-        if problem := await asyncio.shield(copying):
+        server.has_unconfirmed_copy = True
+        problem = await asyncio.shield(copying)
+        server.has_unconfirmed_copy = False
+        if problem:
             await context.abort(grpc.StatusCode.INTERNAL, problem)
         return hook_pb2.RunHookResponse()

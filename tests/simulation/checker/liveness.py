@@ -254,7 +254,7 @@ class Liveness:
     def _can_follow(self, cluster: Cluster, replica: Server, primary: Server) -> bool:
         """Return whether a member could replicate from a server without a copy, an upgrade or any other help."""
         is_free = replica is not primary and self._is_plain(cluster, replica) and not primary.has_filter
-        if not (is_free and self._truth.world.is_open(replica.host, primary.host)):
+        if replica.has_unconfirmed_copy or not (is_free and self._truth.world.is_open(replica.host, primary.host)):
             return False
         has_log = all(transaction.row in replica.data.rows for transaction in primary.data.purged)
         return has_log and not cluster.has_diverged(replica) and replica.release.series >= primary.release.series

@@ -110,6 +110,7 @@ class Server:
         lock_keeper: The session of `KeepReadLock`.
         refused_s: When that session last killed a writer.
         copies: For each copy that has replaced its data, whether it was complete.
+        has_unconfirmed_copy: The call of the rebuild hook has not returned, so primacy cannot know how its copy ended.
         offer: The transactions that its agent serves for a rescue.
         process_id: Counts its starts.
         boot_id: Counts the starts of its host.
@@ -136,6 +137,7 @@ class Server:
     is_behind_forwarder: bool = False
     is_shutting_down: bool = False
     has_lost_data: bool = False
+    has_unconfirmed_copy: bool = False
     is_gone: bool = False
     must_stay_stopped: bool = False
     is_locked: bool = False

@@ -507,8 +507,10 @@ def can_rejoin(view: ClusterView) -> Iterator[Seen]:
             assert view.active_primary is not None
             primary = view.active_primary.key
             description = f"it was the primary before {primary} and has not replicated since then"
-            if instance.role in (Role.DIVERGED, Role.COPYING):
-                description = f"it has the role `{instance.role.value}`, and does not replicate from {primary}"
+            if instance.role is Role.DIVERGED:
+                description = f"it has the role `diverged`, and does not replicate from {primary}"
+            elif instance.role is Role.COPYING:
+                description = f"it was not rebuilt to the end, and does not replicate from {primary}"
             yield Seen(instance.key, description)
 
 
