@@ -6,19 +6,29 @@ import pytest
 
 from services.discovery.core.replica_reports import Rows
 from services.discovery.core.semi_sync_waits import MOST_PENDING, SemiSyncWaits
+from services.shared.mysql.dialect import flavor_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
 from tests.unit.discovery.fleets import at, key
 
 
 def probe(
-    waits: SemiSyncWaits, second: int, acknowledged: int, waiting: int | None, *, is_on: bool = True, uuid: str = "a"
+    waits: SemiSyncWaits,
+    second: int,
+    acknowledged: int,
+    waiting: int | None,
+    *,
+    is_on: bool = True,
+    uuid: str = "a",
+    version: str = "10.11.18-MariaDB-log",
+    wait_point: str = "AFTER_COMMIT",
 ) -> datetime | None:
     status: Rows = [
         {"Variable_name": "Rpl_semi_sync_master_yes_tx", "Value": acknowledged},
         {"Variable_name": "Rpl_semi_sync_master_wait_sessions", "Value": waiting},
     ]
-    server = Instance(key("p"), server_uuid=uuid, semi_sync=SemiSync(True, is_on))
+    semi_sync = SemiSync(True, is_on, wait_point=wait_point)
+    server = Instance(key("p"), server_uuid=uuid, version=version, flavor=flavor_of(version, ""), semi_sync=semi_sync)
     return waits.observe(server, status, at(second)).semi_sync.wait_start_time
 
 
@@ -40,6 +50,24 @@ def test_waits_began_after(counters: dict[int, tuple[int, int | None]], expected
     waits = SemiSyncWaits()
     start_times = [probe(waits, second, *counts) for second, counts in counters.items()]
     assert start_times[-1] == (None if expected_s is None else at(expected_s))
+
+
+@pytest.mark.parametrize(
+    ("version", "wait_point", "expected_s"),
+    [
+        ("10.11.6-MariaDB-log", "AFTER_COMMIT", 0),
+        ("10.11.6-MariaDB-log", "AFTER_SYNC", 1),
+        ("10.11.7-MariaDB-log", "AFTER_COMMIT", 1),
+        ("8.0.33", "AFTER_COMMIT", 1),
+    ],
+)
+def test_counter_proves_nothing_if_a_killed_commit_may_have_raised_it(
+    version: str, wait_point: str, expected_s: int
+) -> None:
+    waits = SemiSyncWaits()
+    counters = enumerate([(5, 0), (5, 1), (6, 1)])
+    start_times = [probe(waits, second, *counts, version=version, wait_point=wait_point) for second, counts in counters]
+    assert start_times[-1] == at(expected_s)
 
 
 def test_no_commit_waits_after_a_fallback() -> None:
