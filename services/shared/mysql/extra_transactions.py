@@ -140,6 +140,23 @@ def lost_own(server: Instance, primary: Instance) -> str:
     return ",".join(pieces)
 
 
+def overtaken(server: Instance, position: str) -> str:
+    """Return transactions of an earlier position that a MariaDB server lacks, although its position may be past them.
+
+    Another writer has taken its sequence numbers further, as after a restore with a channel from another cluster. Of a
+    writer that it has no record of, only the last transaction is known to be missing.
+    """
+    known, pieces = _newest_known(server), []
+    last_writers = dict(newest_by_server(server.executed_gtid_set).keys()) if known else {}
+    own_domain = server.settings.gtid_domain_id if server.settings else None
+    for (domain, writer), last in newest_by_server(position).items():
+        is_written_here = writer == server.server_id or domain == own_domain  # Imports change their writer.
+        is_passed = last_writers.get(domain, writer) not in (writer, server.server_id)
+        if is_written_here and is_passed and (reached := known.get((domain, writer), last - 1)) < last:
+            pieces.append(f"{domain}-{writer}-{reached + 1}-{last}")
+    return ",".join(pieces)
+
+
 def _log_start(server: Instance, domain: int) -> int | None:
     """Return the last sequence number of a domain before the oldest binary log of a MariaDB server; None = unknown."""
     purged = (number for (other, _), number in newest_by_server(server.purged_gtid_set).items() if other == domain)

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.classify import State, classify
+from services.recovery.core.cluster.classify import State, classify, lost_of_record
 from services.recovery.core.cluster.declarations import adoption
 from services.recovery.core.cluster.healing import lost_nothing
+from services.recovery.core.cluster.notes import notes_of_publication
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.standby_declarations import standby
@@ -25,7 +26,7 @@ from services.recovery.core.steps.fence import FenceResult
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.role import Role
-from services.shared.topology.server import MariadbGtidState
+from services.shared.topology.server import MariadbGtidState, ServerSettings
 from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
@@ -156,19 +157,44 @@ def test_record_shows_the_setback_of_a_former_primary_if_its_successor_was_set_b
     assert comparison(former, current, replace(record, members=(*record.members, deposed))).state is state
 
 
+@pytest.mark.parametrize(("restored_to", "is_intact"), [(100, True), (90, False)])
+def test_failover_of_mysql_keeps_an_unknown_loss_if_both_servers_are_restored(
+    restored_to: int, is_intact: bool
+) -> None:
+    failover, before = failover_to_a(marked(A)), record_of(primary(), A)
+    record = replace(record_of(PROMOTED), members=tuple(notes_of_publication(before, [primary(), A], A, failover)))
+    has = gtids(restored_to)
+    loss = comparison(primary(reading=READ, executed_gtid_set=has), replace(PROMOTED, executed_gtid_set=has), record)
+    assert lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
+
+
 def test_setback_after_its_return_casts_no_doubt_on_a_failover() -> None:
     failover, rejoin = failover_to_a(marked(A)), stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))
     fence = stored(RecoveryKind.FORMER_PRIMARY, Loss(LossState.PROVEN_NONE).with_doubt("it was set back"))
     assert lost_nothing(failover, [failover, rejoin, fence])
 
 
-@pytest.mark.xfail(
-    strict=True, reason="transactions of another cluster pass the recorded position of a MariaDB primary"
-)
 def test_primary_that_is_restored_and_receives_foreign_transactions_has_lost_data() -> None:
     restored = at_position(mariadb_primary(process=PROCESS + 60), "0-9-120")
     record = MemberRecord(restored.server_uuid, P, Role.PRIMARY, PROCESS, position="0-1-100")
     assert classify(record, restored, restored, None) is State.LOST_DATA
+
+
+@pytest.mark.parametrize(
+    ("recorded", "logged", "position", "lost"),
+    [
+        pytest.param("0-2-100", "0-2-90,0-9-120", "0-9-120", "0-2-91-100", id="inherited from its predecessor"),
+        pytest.param("0-1-100", "0-1-100,0-9-120", "0-9-120", "", id="it has kept them"),
+        pytest.param("0-2-100", "0-1-120", "0-1-120", "", id="its copy has no record of the predecessor"),
+        pytest.param("7-5-100", "7-6-120", "7-6-120", "", id="its upstream has another primary"),
+    ],
+)
+def test_recorded_position_of_mariadb_is_compared_by_writer(
+    recorded: str, logged: str, position: str, lost: str
+) -> None:
+    server = at_position(mariadb_primary(settings=ServerSettings(gtid_domain_id=0)), position)
+    server = replace(server, mariadb_gtid_state=MariadbGtidState(binlog_state=logged))
+    assert str(lost_of_record(MemberRecord(server.server_uuid, P, Role.PRIMARY, position=recorded), server)) == lost
 
 
 @pytest.mark.parametrize(

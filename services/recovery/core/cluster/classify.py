@@ -8,7 +8,8 @@ from typing import Final
 from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.servers.positions import executed, parsed, without
 from services.recovery.core.servers.replicate_from import has_filters
-from services.shared.mysql.gtid import GtidSet
+from services.shared.mysql.extra_transactions import overtaken
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
@@ -99,7 +100,12 @@ def why_rows_may_differ(record: MemberRecord | None, server: Instance) -> str:
 def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
     """Return the transactions that the primary had when it was confirmed, and lacks now; None: none are recorded."""
     had = parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
-    return None if had is None else without(had, executed(reading))
+    if had is None:
+        return None
+    has = executed(reading)
+    if isinstance(had, MariadbGtidSet) and isinstance(has, MariadbGtidSet):
+        return (had - has) | MariadbGtidSet.parse(overtaken(reading, record.position))
+    return without(had, has)
 
 
 def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:

@@ -18,10 +18,11 @@ from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.servers.positions import own_transactions
+from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import Same, Unknown, compare, skipped_writes, why_cannot_catch_up
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -122,13 +123,21 @@ def notes_of_publication(
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
             notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
-    if replaced is not None and replaced.server_uuid != primary.server_uuid and primary.mariadb_gtid_state is not None:
-        inherited = primary.mariadb_gtid_state.binlog_state
-        notes.append(replace(replaced.without_back_off(), role=Role.DEPOSED, position=inherited))
+    if replaced is not None and replaced.server_uuid != primary.server_uuid:
+        inherited = _inherited(primary, replaced)
+        notes.append(replace(replaced.without_back_off(), role=Role.DEPOSED, position=inherited, owes_writes=False))
     if recovery is not None and (record is None or not record.members):
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
     return notes if record is None or recovery is None else _with_skipped(notes, record, servers, primary, recovery)
+
+
+def _inherited(successor: Instance, replaced: MemberRecord) -> str:
+    """Return the entry of `ClusterRecord.inherited` for a replaced primary; empty = not known."""
+    if successor.mariadb_gtid_state is not None:
+        return successor.mariadb_gtid_state.binlog_state
+    has = executed(successor)
+    return str(has.only_uuids([replaced.server_uuid])) if isinstance(has, MysqlGtidSet) else ""
 
 
 def _with_skipped(

@@ -43,8 +43,8 @@ class MemberRecord:
             writable); 0 = not confirmed.
         failures: Number of procedures of `failed_kind` for it that have failed in a row.
         next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
-        position: A GTID set or position that it is known to have had; of a replaced MariaDB primary, the log state of
-            its successor at that time. Empty = not known.
+        position: A GTID set or position that it is known to have had; of a replaced primary, its entry of
+            `ClusterRecord.inherited`. Empty = not known.
         acknowledged: What it can have acknowledged as the primary, by the failover that replaced it; None = not known.
         errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
             member becomes the primary or a replica.
@@ -246,7 +246,10 @@ class ClusterRecord:
 
     @property
     def inherited(self) -> dict[InstanceKey, str]:
-        """For each replaced MariaDB primary, `gtid_binlog_state` of its successor at the promotion."""
+        """For each replaced primary, which of its transactions its successor had at the promotion.
+
+        For MariaDB, that is the whole `gtid_binlog_state` of the successor.
+        """
         replaced = (member for member in self.members if member.server_uuid != self.server_uuid and member.position)
         return {member.endpoint: member.position for member in replaced}
 

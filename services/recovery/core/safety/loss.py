@@ -433,11 +433,15 @@ def actual_loss(
 def _why_set_back(cluster: Cluster, former: Instance, primary: Instance) -> str:
     """Return which of its own transactions a former primary has lost, so that later ones may be lost too; else empty.
 
-    The current primary may have lost them as well. For MariaDB, the record has what the successor had at its promotion.
+    The current primary may have lost them as well, so the record has what the successor had at its promotion.
     """
-    state, inherited = primary.mariadb_gtid_state, cluster.inherited.get(former.key)
-    if state is not None and inherited and cluster.role_of(former.key) in (Role.DEPOSED, Role.FENCED):
-        primary = replace(primary, mariadb_gtid_state=replace(state, binlog_state=f"{state.binlog_state},{inherited}"))
+    inherited = cluster.inherited.get(former.key)
+    if inherited and cluster.role_of(former.key) in (Role.DEPOSED, Role.FENCED):
+        if (state := primary.mariadb_gtid_state) is None:
+            primary = replace(primary, executed_gtid_set=_joined(primary.executed_gtid_set, inherited))
+        else:
+            state = replace(state, binlog_state=_joined(state.binlog_state, inherited))
+            primary = replace(primary, mariadb_gtid_state=state)
     lost = lost_own(former, primary)
     return f"{former.key} has lost its own {lost}, and may have lost later transactions" if lost else ""
 
@@ -620,6 +624,10 @@ def _why_bound_ends(
     if mysql and history.was_shut_down is None:
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
     return "", False
+
+
+def _joined(*gtid_sets: str) -> str:
+    return ",".join(filter(None, gtid_sets))
 
 
 def _parse_like(like: GtidSet, text: str) -> GtidSet | None:
