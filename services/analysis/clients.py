@@ -20,7 +20,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.analysis.convert import event_from_proto, peer_message_from_proto
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.model import PeerMessage
-from services.analysis.core.registry import Consequences, EndedRecovery
+from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
@@ -130,6 +130,10 @@ def ended_in(records: Iterable[journal_pb2.RecoveryRecord]) -> Iterator[EndedRec
             acknowledged=record.HasField("acknowledgement"),
             automatic=recovery.started_by == _AUTOMATIC,
             exported=recovery.kind == recovery_pb2.RECOVERY_KIND_REBUILD and _has_exported(record),
+            rivals=tuple(
+                RivalLoss(key_from_proto(rival.instance), rival.server_uuid, rival.gtid_set)
+                for rival in recovery.loss.rivals
+            ),
         )
 
 
@@ -150,8 +154,10 @@ def _lost_gtids(recovery: recovery_pb2.Recovery) -> tuple[str, str]:
     acknowledged = ",".join(filter(None, (extra.possibly_acknowledged, extra.unknown)))
     if acknowledged or extra.never_acknowledged:
         return acknowledged, extra.never_acknowledged
-    lost = recovery.loss.gtid_set if recovery.loss.state != recovery_pb2.Loss.STATE_PROVEN_NONE else ""
-    return lost, ""
+    loss = recovery.loss
+    if loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE:
+        return "", ""
+    return loss.primary_gtid_set if loss.rivals else loss.gtid_set, ""
 
 
 class PeerClients:

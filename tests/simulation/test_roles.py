@@ -524,6 +524,53 @@ async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Flee
     assert_whole(fleet, [p])
 
 
+UNFLUSHED = replace(READ_ONLY, topology="p@dc1 -> r1@dc2", flavor=Flavor.MARIADB, sync_binlog=0)
+
+
+async def restart_beside_silent_replica(fleet: Fleet, *, loses_writes: bool) -> None:
+    """Stop the replica, and restart the primary. No node reads the transactions that it may lose."""
+    p, r1 = fleet.clusters[0].members
+    (node,) = fleet.nodes
+    with fleet.world.cut((node.host, p.host)), fleet.world.cut((node.host, r1.host)):
+        await asyncio.sleep(0.3)
+        snapshot = p.data.snapshot()
+        await asyncio.sleep(0.7)
+        r1.kill()
+        p.kill()
+    if loses_writes:
+        # The checker lets the loss rule give up writes only at a promotion.
+        fleet.clusters[0].accept(p.data.rows - snapshot.rows)
+        p.data, p.has_lost_data = snapshot, True
+    await inject(fleet, Action.KILL, p, 3)
+    await wait(fleet, 5)
+    (reopening,) = recoveries(fleet, RecoveryKind.RESTARTED_PRIMARY)
+    assert reopening.loss is not None
+    assert (p.variables.read_only, str(r1.key) in reopening.loss.doubt) == (False, True)
+    assert "The loss of a restart of the primary is unknown" in " ".join(health_of(fleet).story.why)
+    r1.start()
+    await wait(fleet, 8)
+
+
+@case(UNFLUSHED, Row.SILENT_AT_RESTART, Row.RETURN_COMPARED, node_count=1)
+async def replica_that_was_silent_at_a_harmless_restart_needs_no_operator(fleet: Fleet) -> None:
+    await restart_beside_silent_replica(fleet, loses_writes=False)
+    assert "unknown" not in " ".join(health_of(fleet).story.why)
+    assert_whole(fleet, fleet.clusters[0].members[:1])
+
+
+async def replica_that_returns_with_what_no_node_saw_the_primary_lose_is_forked(fleet: Fleet) -> None:
+    await restart_beside_silent_replica(fleet, loses_writes=True)
+    p, r1 = fleet.clusters[0].members
+    assert r1.data.rows - p.data.rows
+    assert roles(fleet) == {"p": "primary", "r1": "diverged"}
+
+
+for flavor in Flavor:
+    case(replace(UNFLUSHED, flavor=flavor), Row.SILENT_AT_RESTART, Row.RETURN_COMPARED, node_count=1)(
+        replica_that_returns_with_what_no_node_saw_the_primary_lose_is_forked
+    )
+
+
 @case(replace(WRITABLE, flavor=Flavor.MARIADB), Row.PRIMARY_FORKED, Row.LOST_DATA, node_count=1)
 async def replicas_that_an_emptied_mariadb_primary_accepts_are_not_forked(fleet: Fleet) -> None:
     p, *replicas = fleet.clusters[0].members

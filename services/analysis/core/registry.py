@@ -125,6 +125,15 @@ class Consequences(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class RivalLoss:
+    """Transactions of a member that was promoted and not published, which a recovery has given up."""
+
+    instance: InstanceKey
+    server_uuid: str
+    lost: str
+
+
+@dataclass(frozen=True, slots=True)
 class EndedRecovery:
     """One recovery that has ended.
 
@@ -133,6 +142,7 @@ class EndedRecovery:
             has and whose commit may have been confirmed to a client.
         harmless: Transactions that only the failed instance has, and whose commit was not confirmed to any client.
         exported: It is a rebuild that has exported these transactions, and may have deleted them on the server.
+        rivals: What it has given up on other servers than the failed instance.
     """
 
     recovery_id: str
@@ -146,3 +156,4 @@ class EndedRecovery:
     acknowledged: bool = False
     automatic: bool = True
     exported: bool = False
+    rivals: tuple[RivalLoss, ...] = ()

@@ -190,7 +190,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         text_from_request(note.rewind_id, "notes.rewind_id", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
-        for name in ("position", "skipped", "filtered_until"):
+        for name in ("position", "skipped", "filtered_until", "unverified_after"):
             if len(getattr(note, name)) > MAX_POSITION:
                 raise InvalidField(f"notes.{name}", f"is longer than {MAX_POSITION} characters")
     return tuple(map(_member_from_proto, notes))

@@ -135,6 +135,8 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
         yield f"has skipped {member.skipped}"
     if member.filtered:
         yield "has replicated through filters, and may lack rows"
+    if member.unverified:
+        yield "is unverified: it may have transactions that a primary lost in a restart"
     if member.HasField("next_try_time"):
         yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
 

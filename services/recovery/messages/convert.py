@@ -46,6 +46,7 @@ from services.recovery.core.model.plan import (
     Loss,
     Plan,
     PromotionCandidate,
+    RivalTransactions,
 )
 from services.recovery.core.model.planned_work import PlannedWork, Roll
 from services.recovery.core.model.recovery import (
@@ -156,20 +157,29 @@ convert_with(Step, step_to_proto, step_from_proto)
 
 
 def _map_with_sets(
-    value: type[Any], message: type[Message], *sets: str, names: Mapping[str, str] | None = None
+    value: type[Any],
+    message: type[Message],
+    *sets: str,
+    parts: Sequence[str] = (),
+    names: Mapping[str, str] | None = None,
 ) -> Pair:
-    """Map a type with these GTID sets. In messages, long ones are shortened, and then count as unknown."""
+    """Map a type with these GTID sets. In messages, long ones are shortened, and then count as unknown.
+
+    Args:
+        parts: Sets that repeat a part of another one, and so get less room.
+    """
     to_proto, from_proto = mapping(value, message, names=names)
 
     def to_short_proto(original: Any) -> Message:
-        return to_proto(_shortened(original, _LONGEST_SET, *sets))
+        return to_proto(_shortened(_shortened(original, _LONGEST_SET, *sets), LONGEST_TEXT, *parts))
 
     convert_with(value, to_short_proto, from_proto)
     return to_short_proto, from_proto
 
 
 _acknowledged_to_proto, _acknowledged_from_proto = _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
-_map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
+_map_with_sets(RivalTransactions, pb.RivalTransactions, parts=["gtid_set"])
+_map_with_sets(Loss, pb.Loss, "gtid_set", parts=["primary_gtid_set"], names={"transaction_count": ""})
 _errant_to_proto, _errant_from_proto = _map_with_sets(
     ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown"
 )

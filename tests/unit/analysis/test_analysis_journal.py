@@ -55,5 +55,13 @@ def test_what_no_client_was_told_of_is_not_lost() -> None:
     assert [(each.lost, each.harmless) for each in ended_in(told)] == [("a:1-9", ""), ("", ""), ("a:7,a:8", "a:9")]
 
 
+def test_loss_of_a_rival_is_not_that_of_the_failed_primary() -> None:
+    rival = recovery_pb2.RivalTransactions(instance="rival:3306", server_uuid="b", gtid_set="0-8-101-105")
+    loss = recovery_pb2.Loss(gtid_set="0-8-101-105", rivals=[rival], primary_gtid_set="0-9-101-104")
+    (ended,) = ended_in([record(recovery_pb2.RECOVERY_KIND_FORCED_FAILOVER, 5, 6, loss=loss)])
+    assert ended.lost == "0-9-101-104"
+    assert [(rival.instance.host, rival.lost) for rival in ended.rivals] == [("rival", "0-8-101-105")]
+
+
 def test_a_record_that_cannot_be_read_is_passed_over() -> None:
     assert not list(ended_in([journal_pb2.RecoveryRecord(data=b"\xff")]))

@@ -12,7 +12,7 @@ import pytest
 from services.analysis.core.checks.catalogue import CATALOGUE, PROBLEMS
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, code_of
 from services.analysis.core.notices import Notices, check_cluster
-from services.analysis.core.registry import Consequences, EndedRecovery
+from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.recovery.core.cluster.advice import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
@@ -563,8 +563,10 @@ def test_lost_transactions_are_told_until_somebody_deals_with_them(
 
 RIVAL = replace(executed(GONE, ""), key=InstanceKey("rival", 3306), server_uuid="uuid-8")
 OF_RIVAL = f"{THEIRS}:20-22"
-_SAME_NUMBERS = pytest.mark.xfail(reason="MariaDB's sets do not tell the transactions of a rival from the primary's")
-_NO_FENCE = pytest.mark.xfail(reason="the loss of a failover does not name the server that had each transaction")
+
+
+def failover_beside_rival(of_primary: str, of_rival: str, **changes: Any) -> EndedRecovery:
+    return ended(lost=of_primary, rivals=(RivalLoss(RIVAL.key, RIVAL.server_uuid, of_rival),), **changes)
 
 
 def fence_of_rival(lost: str, **changes: Any) -> EndedRecovery:
@@ -577,34 +579,39 @@ def listed_as_lost(present: Instance, *recoveries: EndedRecovery) -> dict[Instan
 
 
 @pytest.mark.parametrize(
-    ("of_failover", "fences", "expected"),
+    ("of_primary", "fences", "expected"),
     [
-        (f"{LOST},{OF_RIVAL}", [fence_of_rival(OF_RIVAL)], {GONE.key: LOST, RIVAL.key: OF_RIVAL}),
-        (OF_RIVAL, [fence_of_rival(OF_RIVAL)], {RIVAL.key: OF_RIVAL}),
-        (OF_RIVAL, [fence_of_rival(OF_RIVAL, acknowledged=True)], {}),
-        pytest.param(OF_RIVAL, [], {RIVAL.key: OF_RIVAL}, marks=_NO_FENCE),
+        (LOST, [fence_of_rival(OF_RIVAL)], {GONE.key: LOST, RIVAL.key: OF_RIVAL}),
+        ("", [fence_of_rival(OF_RIVAL)], {RIVAL.key: OF_RIVAL}),
+        ("", [fence_of_rival(OF_RIVAL, acknowledged=True)], {}),
+        ("", [fence_of_rival(f"{THEIRS}:20", acknowledged=True)], {RIVAL.key: f"{THEIRS}:21-22"}),
+        ("", [], {RIVAL.key: OF_RIVAL}),
     ],
 )
 def test_transactions_of_a_rival_are_listed_only_for_it(
-    of_failover: str, fences: list[EndedRecovery], expected: dict[InstanceKey, str]
+    of_primary: str, fences: list[EndedRecovery], expected: dict[InstanceKey, str]
 ) -> None:
-    assert listed_as_lost(SUCCESSOR, ended(lost=of_failover), *fences) == expected
+    assert listed_as_lost(SUCCESSOR, failover_beside_rival(of_primary, OF_RIVAL), *fences) == expected
+
+
+def test_acknowledgement_of_a_failover_includes_its_rivals() -> None:
+    assert not listed_as_lost(SUCCESSOR, failover_beside_rival(LOST, OF_RIVAL, acknowledged=True))
 
 
 @pytest.mark.parametrize(
     "fences", [[], [fence_of_rival("")], [replace(fence_of_rival(OF_RIVAL), consequences=Consequences.OTHER)]]
 )
 def test_transactions_of_a_rival_stay_listed_until_its_fence_has_found_them(fences: list[EndedRecovery]) -> None:
-    assert list(listed_as_lost(SUCCESSOR, ended(lost=OF_RIVAL), *fences).values()) == [OF_RIVAL]
+    assert listed_as_lost(SUCCESSOR, failover_beside_rival("", OF_RIVAL), *fences) == {RIVAL.key: OF_RIVAL}
 
 
-@pytest.mark.parametrize(
-    ("of_failover", "expected"),
-    [("0-9-101-104", "0-9-101-104"), pytest.param("0-8-101-105", None, marks=_SAME_NUMBERS)],
-)
-def test_fence_of_a_mariadb_rival_removes_only_its_own_transactions(of_failover: str, expected: str | None) -> None:
+@pytest.mark.parametrize("of_primary", ["0-9-101-104", ""])
+@pytest.mark.parametrize("acknowledged", [False, True])
+def test_fence_of_a_mariadb_rival_removes_only_its_own_transactions(of_primary: str, acknowledged: bool) -> None:
     present = replace(P, flavor=Flavor.MARIADB, executed_gtid_set="0-1-150")
-    assert listed_as_lost(present, ended(lost=of_failover), fence_of_rival("0-8-101-105")).get(GONE.key) == expected
+    fence = fence_of_rival("0-8-101-105", acknowledged=acknowledged)
+    listed = listed_as_lost(present, failover_beside_rival(of_primary, "0-8-101-105"), fence)
+    assert (listed.get(GONE.key, ""), listed.get(RIVAL.key)) == (of_primary, None if acknowledged else "0-8-101-105")
 
 
 @pytest.mark.parametrize(

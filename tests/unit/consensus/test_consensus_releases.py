@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "9138dee8d193b21c6b21715e50630204"
+DIGEST = "ac34603c203220d8da6d82134f631e6b"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -469,10 +469,72 @@ def test_unsynced_primary_waits_for_a_silent_replica_after_any_restart_if_the_lo
     writable, silent = replace(restarted, read_only=False, super_read_only=False), replace(A, reading=UNREADABLE)
     reopening, fence = (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"), (Row.WRITES_WITHOUT_DATA, FENCE, "p")
     decision = decided(restarted, silent, B, loss_rule=loss_rule)
+    assert [note.unverified for note in decision.notes] == [True] * (sync_binlog != 1 and not waits)
+    if decision.notes:
+        record = record_of(UP, A, B)
+        members = tuple(decision.notes[0] if member.endpoint == A.key else member for member in record.members)
+        decision = decided(restarted, silent, B, loss_rule=loss_rule, record=replace(record, members=members))
     assert started(decision) == (None if waits else reopening)
     assert [wait.row for wait in decision.waits] == ([Row.SILENT_REPLICA] if waits else [])
     assert started(decided(writable, silent, B, loss_rule=loss_rule)) == (fence if waits else None)
     assert started(decided(restarted, A, B, loss_rule=loss_rule)) == reopening
+
+
+UNFLUSHED = ServerSettings(sync_binlog=0, flush_log_at_commit=1)
+UNVERIFIED: dict[str, Any] = {"unverified": True, "unverified_after": gtids(100)}
+
+
+@pytest.mark.parametrize(
+    ("restarted", "before", "kept"),
+    [
+        pytest.param(replace(UP, restart_gtid_set=gtids(98)), {}, gtids(98), id="its start was read"),
+        pytest.param(READ_ONLY, {}, gtids(100), id="it has not written since"),
+        pytest.param(UP, {}, "", id="it may have written since"),
+        pytest.param(READ_ONLY, {**UNVERIFIED, "unverified_after": gtids(90)}, gtids(90), id="second restart"),
+    ],
+)
+def test_silent_replica_is_unverified_before_an_unflushed_primary_continues(
+    restarted: Instance, before: dict[str, Any], kept: str
+) -> None:
+    record, restarted = recorded(a=before), replace(restarted, settings=UNFLUSHED, **RESTARTED)
+    decision = decided(restarted, replace(A, reading=UNREADABLE), record=record)
+    member = next(member for member in (*decision.notes, *record.members) if member.endpoint == A.key)
+    assert (member.unverified, member.unverified_after) == (True, kept)
+    assert (decision.procedure is not None) is bool(before)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "last", "is_connected", "at_start", "expected"),
+    [
+        pytest.param("mysql", 100, True, None, (False, False), id="nothing more"),
+        pytest.param("mysql", 101, False, None, (False, True), id="more, and cut off"),
+        pytest.param("mysql", 105, True, None, (True, False), id="reconnected"),
+        pytest.param("mysql", 105, True, 101, (False, True), id="started with more"),
+        pytest.param("mysql", 105, True, 100, (True, False), id="its relay log is not known"),
+        pytest.param("mariadb", 105, True, 101, (False, True), id="MariaDB has started with more"),
+        pytest.param("mariadb", 105, True, 100, (False, False), id="MariaDB has started without more"),
+    ],
+)
+def test_unverified_member_is_compared_at_its_return(
+    flavor: str, last: int, is_connected: bool, at_start: int | None, expected: tuple[bool, bool]
+) -> None:
+    new_primary, new_replica, up_to = (
+        (primary, replica, gtids) if flavor == "mysql" else (mariadb_primary, mariadb_replica, "0-1-{}".format)
+    )
+    current = replace(new_primary(reading=READ), executed_gtid_set=up_to(110), uptime=timedelta(minutes=1))
+    returned = new_replica("a", last, **(ON if is_connected else {}))
+    if at_start is not None:
+        returned = replace(returned, restart_gtid_set=up_to(at_start), uptime=timedelta(seconds=5))
+    record = record_of(current, returned)
+    marked = {**UNVERIFIED, "unverified_after": up_to(100)}
+    members = (replace(member, **marked) if member.endpoint == A.key else member for member in record.members)
+    (note,) = decided(current, returned, record=replace(record, members=tuple(members))).notes
+    assert ((note.unverified, note.forked), note.unverified_after) == (expected, "")
+
+
+def test_unverified_member_with_more_replaces_a_primary_that_has_not_continued() -> None:
+    decision = decided(replace(READ_ONLY, **RESTARTED), replica("a", 101), record=recorded(a=UNVERIFIED))
+    assert started(decision) == (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p")
 
 
 def test_rebuild_needs_the_policy() -> None:
@@ -745,6 +807,17 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "has skipped a write of the primary, and replicates": (
         (UP, A), {"record": recorded(a={"skipped": "0-1-32"})}, Row.SKIPPED, {"a": Role.DIVERGED},
+    ),
+    "silent while a primary that does not flush restarts": (
+        (replace(UP, settings=UNFLUSHED, **RESTARTED), replace(A, reading=UNREADABLE)), {},
+        Row.SILENT_AT_RESTART, {"p": Role.PRIMARY, "a": Role.REPLICA},
+    ),
+    "the same, and returns with more": (
+        (UP, replica("a", 101)), {"record": recorded(a=UNVERIFIED)}, Row.RETURN_COMPARED, {"a": Role.DIVERGED},
+    ),
+    "the same, and is refused later": (
+        (UP, replica("a", 101, io_errno=1236)), {"record": recorded(a={"unverified": True})},
+        Row.RETURN_REFUSED, {"a": Role.DIVERGED},
     ),
     "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip

@@ -16,11 +16,12 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.standby_declarations import standby
 from services.recovery.core.cluster.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
+from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState, RivalTransactions
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.procedures.rejoin import plan_rejoin
+from services.recovery.core.procedures.reopen import plan_writable
 from services.recovery.core.safety.loss import actual_loss, corrected, with_actual_loss
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
@@ -49,7 +50,9 @@ from tests.support.recovery.topologies import (
 A, B = replica("a"), replica("b")
 PROMOTED = replace(A, channels=(), read_only=False)
 LAST = f"{uuid(1)}:101"
-MARKS = pytest.mark.parametrize("mark", [{"filtered": True}, {"skipped": "0-1-7"}, {"forked": True}], ids=str)
+MARKS = pytest.mark.parametrize(
+    "mark", [{"filtered": True}, {"skipped": "0-1-7"}, {"forked": True}, {"unverified": True}], ids=str
+)
 
 
 def marked(server: Instance, **mark: Any) -> ClusterRecord:
@@ -69,7 +72,10 @@ def failover_to_a(record: ClusterRecord) -> Recovery:
     return stored(RecoveryKind.DEAD_PRIMARY, plan.loss)
 
 
-@pytest.mark.parametrize(("mark", "is_known"), [({}, True), ({"filtered": True}, False), ({"skipped": "0-1-7"}, False)])
+@pytest.mark.parametrize(
+    ("mark", "is_known"),
+    [({}, True), ({"filtered": True}, False), ({"skipped": "0-1-7"}, False), ({"unverified": True}, False)],
+)
 class TestOldPrimaryReturns:
     def test_without_more(self, mark: dict[str, Any], is_known: bool) -> None:
         failover = failover_to_a(marked(A, **mark))
@@ -113,6 +119,36 @@ def test_adoption_of_a_marked_member_has_an_unknown_loss(mark: dict[str, Any], l
 def test_adoption_in_place_of_a_forked_primary_has_an_unknown_loss(forked: bool, state: LossState) -> None:
     old = primary(reading=READ, read_only=True, executed_gtid_set=gtids(100))
     assert adoption(marked(old, forked=forked), [old, PROMOTED], PROMOTED).loss.state is state
+
+
+def test_unverified_member_is_the_last_choice_of_a_failover() -> None:
+    for unverified, other in ((A, B), (B, A)):
+        plan = planned(primary(), A, B, cluster=cluster_of(record=marked(unverified, unverified=True)))
+        assert plan.successor == other.key
+
+
+def test_reopening_of_a_primary_that_has_lost_data_proves_nothing() -> None:
+    flushes = ServerSettings(sync_binlog=1, flush_log_at_commit=1)
+    for last, state in ((100, LossState.PROVEN_NONE), (90, LossState.UNKNOWN)):
+        restarted = primary(
+            reading=READ, read_only=True, process=PROCESS + 60, settings=flushes, executed_gtid_set=gtids(last)
+        )
+        cluster = cluster_of(restarted, record=marked(primary(), position=gtids(100)))
+        assert plan_writable(Situation(cluster, P, NOW, RecoveryKind.RESTARTED_PRIMARY)).loss.state is state
+
+
+def test_loss_names_the_rival_that_had_its_transactions() -> None:
+    own = f"{B.server_uuid}:1-5"
+    old = primary(executed_gtid_set=gtids(101))
+    rival, record = replace(B, channels=(), executed_gtid_set=f"{gtids(90)},{own}"), record_of(old, A, rival=B)
+    situation = Situation(cluster_of(old, A, rival, record=record), P, NOW, RecoveryKind.FORCED_FAILOVER)
+    expected = plan_failover(situation).loss
+    adopted = adoption(record, [replace(old, reading=READ, read_only=True), PROMOTED, rival], PROMOTED).loss
+    for loss in (expected, adopted, corrected(expected, Loss(LossState.BOUNDED, LAST))):
+        read = stored(RecoveryKind.FORCED_FAILOVER, loss).loss
+        assert read is not None
+        assert read.rivals == (RivalTransactions(B.key, B.server_uuid, own),)
+        assert set(read.of_primary.split(",")) == {LAST}
 
 
 def test_filtered_member_is_the_last_choice_for_the_primary_of_a_standby() -> None:
@@ -217,7 +253,9 @@ def test_filtered_member_cannot_become_the_primary_of_a_standby() -> None:
         standby(marked(A, filtered=True), "shop", [primary(reading=READ), B], [A], "dr", None)
 
 
-@pytest.mark.parametrize("mark", [{"skipped": "0-1-7"}, {"forked": True}, {"has_privileged_clients": True}], ids=str)
+@pytest.mark.parametrize(
+    "mark", [{"skipped": "0-1-7"}, {"forked": True}, {"has_privileged_clients": True}, {"unverified": True}], ids=str
+)
 @pytest.mark.parametrize("is_diverged", [False, True])
 def test_member_keeps_its_marks_in_a_standby(mark: dict[str, Any], is_diverged: bool) -> None:
     top = replace(A, channels=(), executed_gtid_set=gtids(101)) if is_diverged else A

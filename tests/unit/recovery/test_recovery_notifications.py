@@ -86,6 +86,10 @@ def test_message_about_a_failover_says_what_happened_and_what_to_do() -> None:
     )
 
 
+REOPENING = replace(FAILOVER, kind=RecoveryKind.RESTARTED_PRIMARY)
+UNFLUSHED = Loss(LossState.UNKNOWN, proof="it does not flush")
+
+
 @pytest.mark.parametrize(
     ("recovery", "severity", "part"),
     [
@@ -98,6 +102,12 @@ def test_message_about_a_failover_says_what_happened_and_what_to_do() -> None:
             replace(FAILOVER, loss=Loss(LossState.UNKNOWN, proof="the primary was never read")),
             Severity.CRITICAL,
             "Loss: not known: the primary was never read.",
+        ),
+        (replace(REOPENING, loss=UNFLUSHED), Severity.WARNING, "Loss: not known: it does not flush."),
+        (
+            replace(REOPENING, loss=UNFLUSHED.with_doubt("a replica is silent")),
+            Severity.CRITICAL,
+            "Loss: not known: a replica is silent.",
         ),
         (
             replace(FAILOVER, state=RecoveryState.FAILED, error="no replica responds"),

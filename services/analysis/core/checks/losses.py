@@ -9,6 +9,7 @@ acknowledged. Transactions that no client saw committed are no loss and no risk:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
@@ -16,7 +17,7 @@ from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, is_within, written_as_replica
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, difference
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -47,21 +48,29 @@ class Claim:
 def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
     """Return the claims by server UUID, or by endpoint if the UUID is unknown.
 
-    The loss of a failover includes the transactions of rivals. They stay in the claim of the failed primary until the
-    fence of another server has found them there, so each one is in some claim until an operator deals with it.
+    A rival whose transactions a failover has given up has a claim of its own. Its fence takes over those that it finds,
+    so that an acknowledgement of the fence ends their report.
 
     Args:
         recoveries: The recoveries of one cluster, oldest first.
     """
     claims: dict[str, Claim] = {}
     detached: set[str] = set()
+    unfenced_rivals: set[str] = set()
     for recovery in recoveries:
         server = recovery.failed_server_uuid or str(recovery.failed)
         is_former = recovery.consequences in (Consequences.REPLACED, Consequences.FENCED)
         if is_former:
             detached.add(server)
-        if recovery.consequences is Consequences.FENCED and recovery.lost:
-            claims = {key: claim if key == server else _without(claim, recovery.lost) for key, claim in claims.items()}
+        if recovery.consequences is Consequences.REPLACED and not recovery.acknowledged:
+            for rival in recovery.rivals:
+                before = claims.get(rival.server_uuid, Claim(rival.instance))
+                claims[rival.server_uuid] = replace(before, lost=_joined(before.lost, rival.lost), exported_by="")
+                detached.add(rival.server_uuid)
+                unfenced_rivals.add(rival.server_uuid)
+        if recovery.consequences is Consequences.FENCED and recovery.lost and server in unfenced_rivals:
+            unfenced_rivals.remove(server)
+            claims[server] = _without(claims[server], recovery.lost)
         if (is_former or (recovery.exported and server in detached)) and not recovery.acknowledged:
             before = claims.get(server, Claim(recovery.failed))
             lost, harmless = _joined(before.lost, recovery.lost), _joined(before.harmless, recovery.harmless)
@@ -69,20 +78,18 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
             claims[server] = Claim(recovery.failed, lost, harmless, "" if is_former and recovery.lost else exported_by)
         if recovery.consequences is Consequences.REJOINED:
             detached.discard(server)
+            unfenced_rivals.discard(server)
             if server in claims and not (recovery.automatic and claims[server].lost):
                 del claims[server]
     return claims
 
 
-def _without(claim: Claim, elsewhere: str) -> Claim:
-    """Return a claim without some of its lost transactions, if both are complete sets of MySQL.
-
-    MariaDB's sets compare by sequence number, which a rival and the primary use for different transactions.
-    """
-    try:
-        return replace(claim, lost=str(MysqlGtidSet.parse(claim.lost).subtract(MysqlGtidSet.parse(elsewhere))))
-    except GtidFormatError:
-        return claim
+def _without(claim: Claim, found: str) -> Claim:
+    """Return a claim without some of its lost transactions; unchanged if a set was shortened."""
+    for flavor in Flavor:
+        with suppress(GtidFormatError):
+            return replace(claim, lost=difference(flavor, claim.lost, found))
+    return claim
 
 
 def _joined(*sets: str) -> str:

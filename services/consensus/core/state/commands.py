@@ -225,6 +225,8 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     has_privileged_clients: bool = False
     filtered: bool = False
     filtered_until: str = ""
+    unverified: bool = False
+    unverified_after: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

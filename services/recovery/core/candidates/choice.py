@@ -50,6 +50,7 @@ class _Cost(NamedTuple):
         is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
         has_skipped: It lacks a write that its position is past, and that no donor can give it.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
+        is_unverified: It may have other rows than the primary under some GTIDs.
         is_skipped: It has a write of its own that others would skip, so they would need a rebuild.
     """
 
@@ -59,6 +60,7 @@ class _Cost(NamedTuple):
     has_skipped: bool
     commits_wait: bool
     is_alone: bool
+    is_unverified: bool
     rule: tuple[int, bool]
     is_skipped: bool
     is_indirect: bool
@@ -186,6 +188,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         has_skipped=bool(replica_set.cluster.skipped_by(replica)),
         commits_wait=False,
         is_alone=False,
+        is_unverified=replica_set.cluster.is_unverified(replica),
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
         is_skipped=bool(replica_set.skipped_of(replica)),
         is_indirect=holding is None,
@@ -294,6 +297,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(f"has written {skipped}, which other servers would skip")
     if skipped := replica_set.cluster.skipped_by(replica):
         facts.append(f"has skipped {skipped}")
+    if replica_set.cluster.is_unverified(replica):
+        facts.append("may have transactions that a primary lost in a restart")
     if replica_set.cluster.is_filtered(replica) and replica_set.has_unfiltered:
         facts.append(FILTERED)
     if no_source := why_no_source(replica):

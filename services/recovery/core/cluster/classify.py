@@ -94,6 +94,8 @@ def why_rows_may_differ(record: MemberRecord | None, server: Instance) -> str:
         return f"replication filters have excluded some changes whose GTIDs {server.key} has"
     if is_forked(record, server):
         return f"{server.key} is forked, so its GTIDs may name other rows"
+    if record is not None and record.unverified:
+        return f"{server.key} may have transactions that a primary lost in a restart, under the GTIDs of later ones"
     return ""
 
 

@@ -187,6 +187,11 @@ class Cluster:
         """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
         return is_filtered(self._record_of(server), server)
 
+    def is_unverified(self, server: Instance) -> bool:
+        """Return whether a member may have transactions that a primary has lost in a restart."""
+        member = self._record_of(server)
+        return member is not None and member.unverified
+
     def why_rows_may_differ(self, server: Instance) -> str:
         """Return why a server may lack rows of the transactions that it counts as executed; empty = it has them."""
         return why_rows_may_differ(self._record_of(server), server)

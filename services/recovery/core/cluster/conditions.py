@@ -128,13 +128,38 @@ def primary_has_skipped(_: Member, known: DecisionInput) -> bool:
 def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
     """The primary has lost transactions in its restart, and no rival, replica or policy stops its reopening."""
     primary = known.primary
+    is_set_back = primary.reading is not None and new_setback(primary.record, primary.reading) is not None
+    return is_set_back and _stays_after_restart(primary, known)
+
+
+def primary_stays_unflushed(_: Member, known: DecisionInput) -> bool:
+    """The primary has restarted, does not flush each commit, and no rival, replica or policy stops its reopening."""
+    return evidence.may_have_lost_unseen(known.primary) and _stays_after_restart(known.primary, known)
+
+
+def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
+    """Without GTIDs, a new process writes a new file, so no position names two transactions."""
     if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
         return False
-    is_set_back = new_setback(primary.record, primary.reading) is not None
     policy = known.cluster.policy
     may_reopen = policy.mode is Mode.ACT and policy.reopen_restarted_primary and not known.cluster.is_paused(known.now)
-    stays = is_set_back and (may_reopen or is_ready(primary, known))
+    stays = may_reopen or is_ready(primary, known)
     return stays and is_uncontested(primary, known) and not is_behind(primary, known)
+
+
+def primary_is_confirmed(_: Member, known: DecisionInput) -> bool:
+    """The primary responds from its recorded process."""
+    return known.primary.state is State.SAME_PROCESS
+
+
+def is_unverified(member: Member, _: DecisionInput) -> bool:
+    """It was silent when the primary continued after a restart, and may have transactions which that one has lost."""
+    return member.record.unverified
+
+
+def awaits_comparison(member: Member, _: DecisionInput) -> bool:
+    """It is unverified, and has not been compared with what the primary had at that restart."""
+    return bool(member.record.unverified_after)
 
 
 # Promotions that are not published.

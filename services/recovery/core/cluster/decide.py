@@ -109,6 +109,15 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.STRANDED, REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),
     Rule(Row.CHANNEL_LOST, REPLICA, RESTARTED, [it.has_lost_channel], Role.LEFT),
+    Rule(Row.SILENT_AT_RESTART, REPLICAS, SILENT, [it.primary_stays_unflushed], do.mark_unverified),
+    Rule(Row.RETURN_COMPARED, REPLICAS, RESPONDS, [it.awaits_comparison], do.compare_with_restart),
+    Rule(
+        Row.RETURN_REFUSED,
+        REPLICAS,
+        RESPONDS,
+        [it.is_unverified, it.is_unserved, it.primary_is_confirmed],
+        do.mark_forked,
+    ),
     Rule(Row.REPLICA_CONFIRMED, REPLICAS, RESPONDS, [], do.confirm),
     Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
     Rule(Row.RESTART_CONFIRMED, PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
@@ -206,12 +215,11 @@ def first_members(unpublished: DecisionInput, record: ClusterRecord) -> list[Mem
     return [member.record for member in _with_notes(known, known.cluster.others, set()).cluster.members]
 
 
-def _marks(cluster: Cluster) -> dict[str, tuple[bool, str]]:
+def _marks(cluster: Cluster) -> dict[str, tuple[bool, str, bool]]:
     """Return what the record says about rows that differ, and that no GTID shows."""
     records = (member.record for member in cluster.members)
-    return {
-        record.server_uuid: (record.forked, record.skipped) for record in records if record.forked or record.skipped
-    }
+    marks = {record.server_uuid: (record.forked, record.skipped, record.unverified) for record in records}
+    return {server_uuid: mark for server_uuid, mark in marks.items() if any(mark)}
 
 
 def _first_match(table: Sequence[Rule[Effect]], member: Member, known: DecisionInput) -> Rule[Effect] | None:

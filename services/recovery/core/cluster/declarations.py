@@ -14,7 +14,7 @@ from services.recovery.core.cluster.classify import is_forked, why_rows_may_diff
 from services.recovery.core.cluster.notes import as_primary, with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.recovery.core.servers.positions import applied_all
@@ -38,6 +38,7 @@ class Declaration:
         primary: The server to publish before the update, whose notes are then part of the publication; None = none.
         abandoned: By member, the transactions that the primary lacks; empty = the member cannot be compared.
         doubt: Why the primary may lack more than the GTIDs show; see `Loss`.
+        rivals: The entries of `abandoned` for members that were promoted and not published.
     """
 
     effects: tuple[str, ...]
@@ -45,6 +46,7 @@ class Declaration:
     primary: Instance | None = None
     abandoned: dict[InstanceKey, str] = field(default_factory=dict)
     doubt: str = ""
+    rivals: tuple[RivalTransactions, ...] = ()
 
     @property
     def loss(self) -> Loss:
@@ -59,7 +61,12 @@ class Declaration:
                 LossState.PROVEN_NONE, proof="the old primary is read-only, and has nothing that the new one lacks"
             )
         proof = f"the new primary lacks these of {', '.join(map(str, self.abandoned))}; an operator has accepted that"
-        return Loss(LossState.BOUNDED, ",".join(dict.fromkeys(self.abandoned.values())), proof)
+        loss = Loss(LossState.BOUNDED, ",".join(dict.fromkeys(self.abandoned.values())), proof)
+        if not self.rivals:
+            return loss
+        rivals = {rival.instance for rival in self.rivals}
+        of_primary = dict.fromkeys(gtid_set for key, gtid_set in self.abandoned.items() if key not in rivals)
+        return replace(loss, rivals=self.rivals, primary_gtid_set=",".join(of_primary))
 
 
 def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaration:
@@ -176,7 +183,12 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
     if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
     effects += _closure_effects(record, successor.key)
-    return Declaration(tuple(effects), primary=successor, abandoned=abandoned, doubt=doubt)
+    rivals = tuple(
+        RivalTransactions(member.endpoint, member.server_uuid, abandoned[member.endpoint])
+        for member in record.members
+        if member.role in (Role.CLAIMED, Role.RIVAL) and member.endpoint in abandoned
+    )
+    return Declaration(tuple(effects), primary=successor, abandoned=abandoned, doubt=doubt, rivals=rivals)
 
 
 def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, ...]:
@@ -240,7 +252,7 @@ def same_data(record: ClusterRecord, server: Instance) -> Declaration:
     member = record.member(server.server_uuid)
     if member is None or member.role is Role.PRIMARY:
         raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
-    if not (is_forked(member, server) or member.skipped or member.rewound or member.filtered):
+    if not (is_forked(member, server) or member.skipped or member.rewound or member.filtered or member.unverified):
         return Declaration((f"the GTIDs of {server.key} are not in doubt",))
     confirmed = replace(member.with_data_of_primary(), process=server.process)
     note = confirmed if server.read_only else confirmed.unconfirmed()

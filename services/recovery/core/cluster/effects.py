@@ -15,9 +15,10 @@ from services.recovery.core.cluster.conditions import rejoin_of
 from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.cluster.filters import with_filter_mark
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.record import LONGEST_POSITION, MemberRecord, StopCause
 from services.recovery.core.cluster.stops import stop_cause
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.topology.role import Role
 
 _REASONS: Final = {
@@ -87,6 +88,26 @@ def _role_without_mark(member: Member) -> Role:
         return member.role
     is_stopped = member.record.stop_cause is StopCause.LASTING
     return Role.REPLICA if is_stopped and member.instance is not None and member.instance.sources else Role.FENCED
+
+
+def mark_unverified(member: Member, known: DecisionInput) -> MemberRecord:
+    """Record that it is unverified, with the transactions that the primary had at its start."""
+    primary = known.primary.reading
+    assert primary is not None
+    if member.record.unverified:  # What it may have from an earlier restart is part of a later start.
+        return member.record
+    # A node that has restarted as well has not read the start.
+    kept = primary.restart_gtid_set or (primary.executed_gtid_set if primary.read_only else "")
+    return replace(member.record, unverified=True, unverified_after=kept if len(kept) <= LONGEST_POSITION else "")
+
+
+def compare_with_restart(member: Member, known: DecisionInput) -> MemberRecord:
+    """It is forked if it had more than the primary at that restart, and stays unverified if that is not known."""
+    match evidence.beyond_restart(member, known):
+        case Has():
+            return replace(mark_forked(member, known), unverified=False, unverified_after="")
+        case comparison:
+            return replace(member.record, unverified=isinstance(comparison, Unknown), unverified_after="")
 
 
 def compare_skipped(member: Member, known: DecisionInput) -> MemberRecord:

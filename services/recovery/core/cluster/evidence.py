@@ -9,12 +9,23 @@ from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
-from services.recovery.core.servers.positions import common, executed, parsed, received, received_position, without
+from services.recovery.core.servers.positions import (
+    common,
+    executed,
+    parsed,
+    read_from,
+    received,
+    received_position,
+    without,
+)
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
-from services.shared.topology.process import start_time, started_after
+from services.shared.topology.process import start_time, started_after, started_after_start
 from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+from services.shared.topology.upstreams import written_by
 
 # Failures.
 
@@ -169,8 +180,9 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
     Reopening it gives that up, so it waits as a failover would. Only a loss rule that puts availability first ends the
     wait, and only if the primary has kept its recorded transactions, and another replica can be compared with it.
     """
-    primary = known.primary
-    if primary.reading is None or not (primary.state is State.LOST_DATA or _may_have_lost_unseen(known)):
+    primary, limits_loss = known.primary, known.cluster.policy.loss_rule is not LossRule.AVAILABILITY_FIRST
+    may_have_lost = primary.state is State.LOST_DATA or (limits_loss and may_have_lost_unseen(primary))
+    if primary.reading is None or not may_have_lost:
         return []
     # A member that has skipped a write is `diverged`, but has received everything else.
     replicas = [
@@ -181,15 +193,40 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
     return [] if may_give_up and _has_waited_for_replicas(primary.reading, known) else silent
 
 
-def _may_have_lost_unseen(known: DecisionInput) -> bool:
-    """Return whether a restart may have removed commits that no node has read, and the loss rule forbids that.
+def may_have_lost_unseen(primary: Member) -> bool:
+    """Return whether a restart may have removed commits that no node has read.
 
     The length of a silence excuses no replica: one that no node reaches can still receive and acknowledge.
     """
-    reading = known.primary.reading
-    if reading is None or reading.group is not None or not known.primary.has_restarted:
-        return False
-    return known.cluster.policy.loss_rule is not LossRule.AVAILABILITY_FIRST and not flushes_each_commit(reading)
+    reading = primary.reading
+    return reading is not None and reading.group is None and primary.has_restarted and not flushes_each_commit(reading)
+
+
+def beyond_restart(member: Member, known: DecisionInput) -> Comparison:
+    """Return what an unverified member has from before a restart of the primary, and the primary has lost.
+
+    Once it has reconnected, it has new transactions under the same GTIDs. Only what it had at its own start still shows
+    the difference. MySQL may start with more in its relay log, so that can prove a loss, but not exclude one.
+    """
+    reading, primary = member.reading, known.primary
+    assert reading is not None
+    kept, has = (
+        parsed(reading.flavor, member.record.unverified_after),
+        received(reading, read_from(reading, primary.key)),
+    )
+    if has is not None and not without(has, kept):
+        return Same()
+    if kept is None or primary.reading is None or primary.has_restarted or reading.sources != (primary.key,):
+        return Unknown("it does not replicate from a confirmed primary")
+    if is_receiving(reading):
+        at_start = reading.restart_gtid_set if reading.log_replica_updates else None
+        if at_start is None or not started_after_start(reading, primary.reading):
+            return Unknown("it has reconnected")
+        has = parsed(reading.flavor, at_start)
+        if has is not None and not without(has, kept) and reading.flavor is Flavor.MARIADB:
+            return Same()
+    lost = has and written_by([primary.reading], without(has, kept))
+    return Has(lost) if lost else Unknown("it may have more than its reading shows")
 
 
 def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:

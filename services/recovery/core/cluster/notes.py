@@ -61,7 +61,7 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
     """Return the record of a new primary. If it is forked or has skipped, `decide` then marks the others instead."""
     primary = with_marks_only(record, server, Role.PRIMARY)
-    return replace(primary, process=server.process, position=server.executed_gtid_set, filtered=False)
+    return replace(primary, process=server.process, position=server.executed_gtid_set, filtered=False, unverified=False)
 
 
 def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
@@ -75,6 +75,7 @@ def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) 
         forked=forked,
         skipped=known.skipped,
         filtered=known.filtered,
+        unverified=known.unverified,
         has_privileged_clients=known.has_privileged_clients,
     )
 

@@ -63,6 +63,8 @@ class MemberRecord:
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
         filtered: It has replicated through filters, its own or those of a server above it, so it may lack rows.
         filtered_until: What it had received when it was first read without filters in its path; empty = not known.
+        unverified: It was silent when the primary continued after a restart, and may have what that one has lost.
+        unverified_after: Until it responds again, the GTID set with which that primary had started; empty = not known.
     """
 
     server_uuid: str
@@ -88,6 +90,8 @@ class MemberRecord:
     has_privileged_clients: bool = False
     filtered: bool = False
     filtered_until: str = ""
+    unverified: bool = False
+    unverified_after: str = ""
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
@@ -108,7 +112,8 @@ class MemberRecord:
 
     def with_data_of_primary(self) -> MemberRecord:
         """Return it after a copy, or after an operator has compared its rows."""
-        return replace(self, forked=False, forked_by=0, skipped="", rewound="", filtered=False, filtered_until="")
+        verified = replace(self, unverified=False, unverified_after="")
+        return replace(verified, forked=False, forked_by=0, skipped="", rewound="", filtered=False, filtered_until="")
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -99,6 +99,15 @@ class AcknowledgedTransactions:
 
 
 @dataclass(frozen=True, slots=True)
+class RivalTransactions:
+    """The transactions of a member that was promoted and not published; fields as in `recovery.proto`."""
+
+    instance: InstanceKey
+    server_uuid: str
+    gtid_set: str
+
+
+@dataclass(frozen=True, slots=True)
 class Loss:
     """The possible loss; fields as in `recovery.proto`.
 
@@ -115,12 +124,19 @@ class Loss:
     transaction_count: int | None = field(default=None, compare=False)
     acknowledged: AcknowledgedTransactions = AcknowledgedTransactions()
     doubt: str = ""
+    rivals: tuple[RivalTransactions, ...] = ()
+    primary_gtid_set: str = ""
+
+    @property
+    def of_primary(self) -> str:
+        """The part of `gtid_set` that was on the failed primary."""
+        return self.primary_gtid_set if self.rivals else self.gtid_set
 
     def with_doubt(self, doubt: str) -> Loss:
         """Return it as unknown, for a reason that no later comparison ends; unchanged if the reason is empty."""
         if not doubt:
             return self
-        return Loss(LossState.UNKNOWN, self.gtid_set, doubt, acknowledged=self.acknowledged, doubt=doubt)
+        return replace(self, state=LossState.UNKNOWN, proof=doubt, transaction_count=None, doubt=doubt)
 
     def with_doubt_of(self, other: Loss | None) -> Loss:
         """Return it with the doubt of another statement about the same loss, such as the one that it replaces."""

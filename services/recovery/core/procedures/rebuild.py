@@ -270,7 +270,7 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         if situation.cluster.is_filtered(replica) is False
         if not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)
-        if not (situation.cluster.is_forked(replica) or situation.cluster.skipped_by(replica))
+        if not situation.cluster.why_rows_may_differ(replica)
         if not needs_row_check(situation.cluster.record_at(replica.key), replica)
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]

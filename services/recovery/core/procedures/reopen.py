@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
@@ -77,7 +78,9 @@ def plan_writable(situation: Situation) -> Plan:
     if not steps:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"the writes of {primary.key} are closed")
     steps += upstream_steps(primary, situation.cluster, is_primary=True, starts=restarted or is_owed)
-    return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
+    return situation.plan(
+        primary.key, steps, _loss(primary).with_doubt(_doubt(situation)) if restarted else NO_PROMOTION
+    )
 
 
 def _removal_of_channels(primary: Instance) -> list[Step]:
@@ -100,3 +103,12 @@ def _loss(primary: Instance) -> Loss:
             LossState.PROVEN_NONE, "", "it flushes each commit, and no other server has transactions that it lacks"
         )
     return Loss(LossState.UNKNOWN, "", "it is not known to flush each commit: it may have lost the last ones")
+
+
+def _doubt(situation: Situation) -> str:
+    """Return why a reopening may give up more than what no server has any more; empty = it does not."""
+    cluster = situation.cluster
+    if cluster.primary is not None and cluster.primary.state is State.LOST_DATA:
+        return f"{situation.failed} has restarted without transactions that it had"
+    silent = ", ".join(str(member.key) for member in cluster.others if member.is_absent and member.record.unverified)
+    return silent and f"{situation.failed} does not flush each commit, and may have lost what {silent} received"

@@ -23,6 +23,7 @@ from services.recovery.core.model.plan import (
     ExtraTransactions,
     Loss,
     LossState,
+    RivalTransactions,
 )
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
@@ -150,7 +151,9 @@ def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has:
             case Has(own):
                 lost = union(_parse_like(own, loss.gtid_set) or own, own)
                 doubt = f"{key} may have been promoted, and has {own}, which the new primary lacks"
-                loss = replace(loss, gtid_set=str(lost)).with_doubt(doubt)
+                rivals = (*loss.rivals, RivalTransactions(key, contender.server_uuid, str(own)))
+                loss = replace(loss, gtid_set=str(lost), rivals=rivals, primary_gtid_set=loss.of_primary)
+                loss = loss.with_doubt(doubt)
             case Unknown(why):
                 loss = loss.with_doubt(f"{key} may have been promoted, and cannot be compared ({why})")
     return loss
@@ -463,6 +466,8 @@ def corrected(expected: Loss | None, actual: Loss) -> Loss:
         return actual
     if not actual.gtid_set:
         return expected
+    if rivals := tuple(dict.fromkeys((*expected.rivals, *actual.rivals))):
+        actual = replace(actual, rivals=rivals, primary_gtid_set=_joined(expected.of_primary, actual.of_primary))
     for kind in (MysqlGtidSet, MariadbGtidSet):
         with suppress(GtidFormatError):
             return replace(actual, gtid_set=str(kind.parse(f"{expected.gtid_set},{actual.gtid_set}")))

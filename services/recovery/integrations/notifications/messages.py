@@ -343,8 +343,10 @@ def _severity(recovery: Recovery) -> Severity:
 
 
 def _may_have_lost(recovery: Recovery) -> bool:
-    lost = recovery.loss is not None and recovery.loss.state is not LossState.PROVEN_NONE
-    return lost and recovery.kind.begins_with_freeze
+    if (loss := recovery.loss) is None or loss.state is LossState.PROVEN_NONE:
+        return False
+    # Without a flush at each commit, the loss of every restart is unknown, also that of a clean one.
+    return recovery.kind.begins_with_freeze or (recovery.kind is RecoveryKind.RESTARTED_PRIMARY and bool(loss.doubt))
 
 
 _DONE: Final = {
@@ -426,7 +428,7 @@ def _outcome(recovery: Recovery) -> Facts:
 
 def _lost(recovery: Recovery) -> Facts:
     loss = recovery.loss
-    if loss is None or not recovery.kind.begins_with_freeze:
+    if loss is None or not (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.RESTARTED_PRIMARY):
         return
     if loss.state is LossState.PROVEN_NONE:
         yield "Loss", "none"
