@@ -25,7 +25,7 @@ class ConfigureCommand(Command):
 
 def release_step(primary: Instance) -> Step:
     """Return the step that completes the waiting commits of a primary, once enough replicas acknowledge again."""
-    purpose = "release the commits that wait for an acknowledgement"
+    purpose = "have any waiting commits acknowledged by a replica"
     return step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose=purpose)
 
 
