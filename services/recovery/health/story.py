@@ -255,13 +255,19 @@ def _outage(
             return pb.Story.WRITES_FAIL, _failure_sentence(health, cause, facts), cause
     for cause in causes:
         if cause.type == Condition.TYPE_WRITABLE and cause.status != Condition.STATUS_FALSE:
-            silent = (other for other in causes if other.reason.startswith("unreachable-"))
-            clearest = next((other for other in silent if other.instance == health.primary), cause)
+            clearest = _why_unread(health, cause, causes) or cause
             sentence = Sentence.WRITES_MAY_FAIL if clearest.instance else Sentence.WRITES_UNKNOWN
             return pb.Story.WRITES_UNKNOWN, sentence(), clearest
         if cause.type == Condition.TYPE_FAILOVER_READY and cause.severity == SEVERITY_CRITICAL:
             return pb.Story.WRITES_MISROUTED, Sentence.WRITES_MISROUTED(), cause
     return None
+
+
+def _why_unread(health: pb.ClusterHealth, writable: Condition, causes: Sequence[Condition]) -> Condition | None:
+    """Return the finding that explains why `Writable` lacks evidence, if there is one."""
+    silent = [cause for cause in causes if cause.reason.startswith("unreachable-") and cause.instance == health.primary]
+    refused = [cause for cause in causes if cause.reason == "prober-refused" and cause.instance == writable.instance]
+    return next(iter(silent or refused), None)
 
 
 def _failure_sentence(health: pb.ClusterHealth, cause: Condition, facts: ClusterFacts) -> str:

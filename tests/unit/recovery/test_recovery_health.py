@@ -28,7 +28,8 @@ from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.readiness import login_failed
 from services.recovery.health.sentences import Sentence
 from services.recovery.health.verdict import OF_ANALYSIS
-from services.shared.advice.advice import Advice, WaitUntil
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.advice.convert import advice_to_proto
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
@@ -307,3 +308,18 @@ def test_replicas_need_their_account_on_each_candidate(
     servers = [primary(), replica("a", settings=settings), replica("b", settings=settings, log_bin=False)]
     problems = account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
     assert [problem.reason for problem in problems] == reasons
+
+
+async def test_story_names_the_refused_login_that_hides_whether_writes_work() -> None:
+    scene, evidence = Scene(), f"{P} refuses the account of primacy"
+    conditions = {kind: Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS}
+    unknown = Condition(status=Condition.STATUS_UNKNOWN, reason="no-evidence", instance=str(P))
+    refused = Condition(status=Condition.STATUS_FALSE, reason="prober-refused", instance=str(P), evidence=evidence)
+    refused.advice.CopyFrom(advice_to_proto(by_hand("correct the account")))
+    conditions[Condition.TYPE_WRITABLE].MergeFrom(unknown)
+    conditions[Condition.TYPE_MONITORED].MergeFrom(refused)
+    scene.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=conditions.values())], first=True)
+    await scene.verdict()
+    story = scene.monitor.clusters[CLUSTER].story
+    assert (story.now, story.action) == (Sentence.WRITES_MAY_FAIL(), "correct the account")
+    assert story.why[0] == Sentence.EVIDENCE(evidence=evidence)
