@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
@@ -14,7 +15,7 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2, topology_pb2
 
 from lab.sites import SemiSync
-from services.ctl.client import ANALYSIS, DISCOVERY, RECOVERY, TOPOLOGY
+from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, RECOVERY, TOPOLOGY
 from services.ctl.commands.registry.durability import durability_lines
 from services.ctl.text import COLUMNS, Line, plain
 from services.ctl.views.findings import blockers_lines, conclusion_lines, findings_lines
@@ -325,6 +326,23 @@ def test_policy_is_set_for_a_cluster_by_its_name() -> None:
         assert await fleet.workstation.run("policy set shop --mode advise")
         await asyncio.sleep(3)
         assert "shop: writes work on p.dc1. There is no automatic failover (the mode is advise)." in status(fleet)
+
+    run(script, THREE, node_count=1)
+
+
+def test_request_that_waited_for_a_hung_node_gets_no_verdict_from_before_the_hang() -> None:
+    async def script(fleet: Fleet) -> None:
+        (node,) = fleet.nodes
+        with ExitStack() as stops:
+            for process in node.processes.values():
+                stops.enter_context(process.stopped())
+            fleet.checker.on_fault()
+            await asyncio.sleep(19)
+            request = fleet.world.spawn(fleet.workstation.read(HEALTH, health_pb2.GetHealthRequest()))
+            await asyncio.sleep(1)
+        response = await request
+        assert response.clusters[0].story.now == Sentence.WRITES_UNKNOWN()
+        assert response.fleet.staleness.ToSeconds() >= 20
 
     run(script, THREE, node_count=1)
 

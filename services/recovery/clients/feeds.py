@@ -131,7 +131,7 @@ class Feeds:
         else:
             log.warning("recovery.stream_lost", extra={"stream": name, "problem": problem})
         if name == "analysis" and not alive:
-            self._node_state.staleness = None
+            self._node_state.note_staleness(None)
         if name == _LEADER and not alive:  # Without data from consensus, no leader is known.
             self._node_state.leadership = ConsensusLeader()
             self._may_read.set()
@@ -188,7 +188,7 @@ class Feeds:
         self._changed()
 
     def _take_findings(self, message: analysis_pb2.WatchFindingsResponse, first: bool) -> None:
-        self._node_state.staleness = message.staleness.ToTimedelta() if message.HasField("staleness") else None
+        self._node_state.note_staleness(message.staleness.ToTimedelta() if message.HasField("staleness") else None)
         self._node_state.change_conditions(message.clusters, first=first)
         if first or message.changed or message.ended:
             findings = self._node_state.change_findings(*judged_in(message), first=first)

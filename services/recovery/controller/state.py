@@ -24,7 +24,7 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -63,7 +63,6 @@ class NodeState:
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
         problem_times: Until when these conditions last showed a problem, or were not known.
-        staleness: The age of analysis' newest reading at its last message; None: not known.
         synced: Names of the parts that were received at least once.
     """
 
@@ -74,7 +73,6 @@ class NodeState:
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     problem_times: dict[str, datetime] = field(default_factory=dict)
-    staleness: timedelta | None = None
     publications: int = 0
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
@@ -91,6 +89,7 @@ class NodeState:
     _gate_times: dict[str, datetime] = field(default_factory=dict, repr=False)
     _cluster_ids: dict[str, str] = field(default_factory=dict, repr=False)
     _with_subclusters: dict[str, None] = field(default_factory=dict, repr=False)
+    _newest_reading_ns: int | None = field(default=None, repr=False)
     _time: datetime = field(default=_EVER, repr=False)
     _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
 
@@ -102,6 +101,20 @@ class NodeState:
     def ready(self) -> bool:
         """Whether all data that decisions need was received at least once."""
         return {"topology", "findings", "records", "primaries", "registry"} <= self.synced
+
+    @property
+    def staleness(self) -> timedelta | None:
+        """The age of analysis' newest reading; None: not known.
+
+        It grows without a message: after a hang, a request may be served before any stream has timed out.
+        """
+        if self._newest_reading_ns is None:
+            return None
+        return timedelta(microseconds=(boottime_ns() - self._newest_reading_ns) / 1000)
+
+    def note_staleness(self, staleness: timedelta | None) -> None:
+        """Record the age that analysis has reported just now."""
+        self._newest_reading_ns = None if staleness is None else boottime_ns() - int(staleness.total_seconds() * 1e9)
 
     def holder_of_our_store(self) -> InstanceKey | None:
         """Return the managed instance that holds the store of the local consensus member; None = none does.
