@@ -11,6 +11,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from services.shared.registry.durability import NO_FALLBACK
+from services.shared.runtime.nodes import Service
 from tests.faults.claims import Violation
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
@@ -21,8 +22,8 @@ _FAILOVER_S: Final = 20.0
 
 
 def health_of(fleet: Fleet) -> health_pb2.ClusterHealth:
-    """Return the verdict of the leading node on the first cluster; an empty one if it has none."""
-    node = max(fleet.nodes, key=lambda node: bool(node.leads))
+    """Return the verdict on the first cluster, of the leader or else of a running node; an empty one if it has none."""
+    node = max(fleet.nodes, key=lambda node: (node.leads, node.runs(Service.RECOVERY)))
     verdicts = node.recovery.health.clusters if node.recovery else {}
     return verdicts.get(fleet.clusters[0].cluster_id, health_pb2.ClusterHealth())
 
