@@ -275,7 +275,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         monitoring = DiscoveryClient(discovery)
         declarations = Declarations(app, consensus, monitoring)
         planned_work: PlannedWorkRequests = PlannedWorkRequests(
-            app, consensus, monitoring, declarations, ports.provision(keys)
+            app, consensus, monitoring, declarations, ports.provision(keys), health.clusters
         )
 
         def add_servicers(server: grpc.aio.Server) -> None:

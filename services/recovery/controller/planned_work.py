@@ -14,6 +14,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Final
 
+from primacy.recovery.v1.health_pb2 import ClusterHealth
+
 from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
@@ -110,6 +112,7 @@ class PlannedWorkRequests:
         monitoring: Monitoring,
         declarations: Declarations,
         provision: Provision,
+        verdicts: Mapping[str, ClusterHealth],
     ) -> None:
         self._app = app
         self._node = app.node
@@ -118,6 +121,7 @@ class PlannedWorkRequests:
         self._monitoring = monitoring
         self._declarations = declarations
         self._provision = provision
+        self._verdicts = verdicts
         self._starting = asyncio.Lock()
 
     async def drain(self, scope: Scope, terms: DrainTerms, wait: timedelta, *, dry_run: bool = False) -> Progress:
@@ -448,6 +452,7 @@ class PlannedWorkRequests:
             self._state.snapshot,
             job.marks,
             self._state.conditions.get(job.cluster_id, ()),
+            self._verdicts.get(job.cluster_id),
             {blocked.instance: f"{blocked.reason}; {blocked.advice.text}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
             partial(node.policies.allows_changes, job.cluster_id),

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import ClusterRecord
@@ -30,6 +31,7 @@ class Workplace:
         discovered: The servers as discovery reports them, which is what routers and alarms follow.
         marks: The first reading of each server in this request: the position that its replicas must reach.
         conditions: What analysis reports.
+        health: The verdict of this node, which also says whether a failover would work; None = it has none yet.
         blockers: Why the decision does not act on a server, with the remedy.
         is_reconciled: primacy may change the semi-synchronous settings of its servers now.
         may_change: Returns whether the mode of a server is `act`.
@@ -42,6 +44,7 @@ class Workplace:
     discovered: TopologySnapshot
     marks: Mapping[InstanceKey, Instance]
     conditions: Sequence[Condition]
+    health: ClusterHealth | None
     blockers: Mapping[InstanceKey, str]
     is_reconciled: bool
     may_change: Callable[[InstanceKey], bool]

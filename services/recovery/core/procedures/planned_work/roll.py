@@ -131,7 +131,8 @@ def begin(place: Workplace, terms: RollTerms) -> Store:
                 f" or discard it with `primacy roll {name} --cancel`"
             )
         state = replace(state, task=terms.task, client_id=terms.client_id, owner=terms.drain.owner)
-        return Store(replace(place.work, roll=state), (f"continuing {origin}; left: {_names(state.remaining)}",))
+        continuing = f"continuing {origin}; left: {_names(state.remaining)}"
+        return Store(replace(place.work, roll=state), (continuing, *_failover_warnings(place)))
 
     in_scope = [server for server in place.situation.servers if terms.site in ("", server.data_center)]
     excused = [server.key for server in in_scope if _is_excused(place, server)]
@@ -144,7 +145,17 @@ def begin(place: Workplace, terms: RollTerms) -> Store:
     effects = [f"{key} is left out: it is drained, or down in a downtime" for key in excused]
     effects.append(f"order: {_names(keys)}" + (", after a switchover" if place.primary.key in keys else ""))
     state = Roll(terms.task, terms.client_id, terms.drain.owner, terms.drain.reason, place.now, keys)
-    return Store(replace(place.work, roll=state), tuple(effects))
+    return Store(replace(place.work, roll=state), (*effects, *_failover_warnings(place)))
+
+
+def _failover_warnings(place: Workplace) -> list[str]:
+    """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a hold."""
+    return [
+        "; ".join(filter(None, (f"warning: {cause.evidence}", cause.advice.text)))
+        for condition in (place.health.conditions if place.health else ())
+        if (condition.type, condition.status) == (Condition.TYPE_FAILOVER_READY, Condition.STATUS_FALSE)
+        for cause in (condition, *condition.further_causes)
+    ]
 
 
 def _is_excused(place: Workplace, server: Instance) -> bool:
