@@ -347,6 +347,23 @@ def test_request_that_waited_for_a_hung_node_gets_no_verdict_from_before_the_han
     run(script, THREE, node_count=1)
 
 
+def test_outage_that_began_while_the_node_hung_counts_from_the_last_reading() -> None:
+    async def script(fleet: Fleet) -> None:
+        (node,) = fleet.nodes
+        with ExitStack() as stops:
+            for process in node.processes.values():
+                stops.enter_context(process.stopped())
+            fleet.clusters[0].rightful.kill()
+            fleet.checker.on_fault()
+            await asyncio.sleep(20)
+        await asyncio.sleep(10)
+        recoveries = (await fleet.workstation.read(RECOVERY, recovery_pb2.ListRecoveriesRequest())).recoveries
+        (failover,) = (each for each in recoveries if each.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY)
+        assert failover.outage.ToSeconds() >= 20
+
+    run(script, THREE, node_count=1)
+
+
 def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
     async def script(fleet: Fleet) -> None:
         cluster = fleet.clusters[0]

@@ -20,6 +20,7 @@ from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import running_span
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import STALE_AFTER
 from services.shared.topology.snapshot import Cluster
 
 
@@ -190,15 +191,18 @@ def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, 
 def _failure_time(primary: Instance | None, finding: Finding | None) -> datetime | None:
     """Return since when a primary has taken no writes; None if it has not failed.
 
-    The end of a process is noticed at once. Silence may have begun right after the last reading.
+    The end of a process is noticed at once, unless this node stood still. Silence may have begun right after the last
+    reading.
     """
     if primary is None:
         return None
     if not primary.reading.has_failed:
         return primary.commit_wait.begin_time if primary.commit_wait is not None else None
-    if primary.suspicion is not None and primary.suspicion.nothing_listens:
-        return min(filter(None, (primary.suspicion.begin_time, finding.detect_time if finding else None)))
-    return primary.reading.last_seen_time
+    seen_time = primary.reading.last_seen_time
+    if primary.suspicion is None or not primary.suspicion.nothing_listens:
+        return seen_time
+    noticed_time = min(filter(None, (primary.suspicion.begin_time, finding.detect_time if finding else None)))
+    return seen_time if seen_time and noticed_time - seen_time > STALE_AFTER else noticed_time
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:

@@ -24,9 +24,8 @@ from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condit
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.advice.convert import advice_from_proto
 from services.shared.registry.items import Registry, author, moment
+from services.shared.topology.reading import STALE_AFTER
 
-STALE_AFTER: Final = timedelta(seconds=15)
-"""Three poll periods: if the newest reading of all servers is older, discovery has stopped probing."""
 RENEW_WITHIN: Final = timedelta(days=14)
 
 not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)

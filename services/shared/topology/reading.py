@@ -29,6 +29,8 @@ class FailureKind(enum.Enum):
 
 NO_RESPONSE: Final = (FailureKind.TIMEOUT, FailureKind.UNREACHABLE, FailureKind.LOST, FailureKind.NAME_NOT_RESOLVED)
 """Failures in which the server has returned nothing, so that it may be down."""
+STALE_AFTER: Final = timedelta(seconds=15)
+"""Three poll periods: if the newest reading is older, discovery has stopped probing."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
 
 
