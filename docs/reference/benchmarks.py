@@ -94,8 +94,8 @@ def _introduction(machine: Line) -> Iterable[str]:
     yield (
         f"Commit {machine['commit']} was measured on {machine['date']}, with Python {machine['python']}. Nodes, servers"
         f" and applications shared one machine with {machine['cores']} cores and {machine['memory_gib']} GiB of memory,"
-        " so they waited for each other's use of the processor. The speed of a virtual machine can halve from one minute"
-        " to the next, so repeat a comparison before you trust a ratio below two."
+        " so they waited for each other's use of the processor. The speed of a virtual machine can halve from one"
+        " minute to the next, so repeat a comparison before you trust a ratio below two."
     )
     if machine["busy_percent"] > _IDLE_PERCENT:
         yield "**Other work was running on that machine.** The times on an idle one are shorter."
