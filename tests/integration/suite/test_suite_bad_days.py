@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -17,14 +17,12 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
-from pymysql import Connection
-from pymysql.cursors import DictCursor
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import has_unapplied
+from lab.replication import has_unapplied, hold_rows
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from tests.support.recovery.lab_world import insert, rows
@@ -60,19 +58,17 @@ async def knows(suite: Suite, fleet: Fleet, *primaries: LabInstance) -> None:
 
 
 async def stuck(
-    suite: Suite, fleet: Fleet, primary: LabInstance, replicas: Sequence[LabInstance]
-) -> tuple[SuiteNode, Connection[DictCursor]]:
+    suite: Suite, primary: LabInstance, replicas: Sequence[LabInstance]
+) -> tuple[SuiteNode, Callable[[], None]]:
     """Kill a primary and let its failover wait for the relay log of the first replica.
 
     Returns:
         The node that runs the failover, by its record: on a busy machine, the leader may change at any time before.
-        And the connection that holds the lock for which it waits.
+        And what ends the lock for which it waits.
     """
     first, second = replicas
     await second.execute("STOP REPLICA IO_THREAD")
-    blocker = await asyncio.to_thread(first.connect, account=fleet.credentials.root)
-    with blocker.cursor() as cursor:
-        cursor.execute("FLUSH TABLES WITH READ LOCK")
+    release = await hold_rows(first)
     await insert(primary, 1)
     await eventually(partial(has_unapplied, first), within=20)
     leader = await suite.leader()
@@ -87,7 +83,7 @@ async def stuck(
 
     node = await eventually(waiting_node, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     assert node is not None
-    return node, blocker
+    return node, release
 
 
 async def adopted(suite: Suite, primary: LabInstance, before: SuiteNode) -> SuiteNode:
@@ -127,12 +123,12 @@ async def has(instance: LabInstance, number: int) -> bool:
 async def leader_is_paused_in_the_middle(suite: Suite, fleet: Fleet) -> None:
     """Its recovery process stands still for ten seconds: another node finishes, and it does nothing when it wakes."""
     p, a, b = (fleet[name] for name in ("p", "a", "b"))
-    leader, blocker = await stuck(suite, fleet, p, (a, b))
+    leader, release = await stuck(suite, p, (a, b))
     process = leader.processes[Service.RECOVERY]
     process.signal(signal.SIGSTOP)
     paused = time.monotonic()
     await adopted(suite, p, leader)
-    blocker.close()
+    release()
     others = [node for node in suite.nodes if node is not leader]
 
     async def over() -> bool:
@@ -156,10 +152,10 @@ async def leader_loses_its_quorum_in_the_middle(suite: Suite, fleet: Fleet) -> N
     """Cut off from its peers between two steps it stops; another node goes on where it stood."""
     q, c, d = (fleet[name] for name in ("q", "c", "d"))
     await knows(suite, fleet, fleet["a"], q)
-    cut_off, blocker = await stuck(suite, fleet, q, (c, d))
+    cut_off, release = await stuck(suite, q, (c, d))
     await suite.isolate(cut_off)
     goes_on = await adopted(suite, q, cut_off)
-    blocker.close()
+    release()
     await eventually(lambda: promoted(c), within=30, message=suite.logs)
     await suite.heal()
     recovery = await assert_one_story(suite, q, c, [d])
