@@ -15,7 +15,7 @@ from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import fence_of
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import has_unapplied
+from lab.replication import has_unapplied, hold_rows
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
@@ -117,9 +117,7 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
             await suite.settled(fleet)
             # The successor cannot apply what it received as long as this lock is held: the recovery waits in APPLY.
             await fleet["r2"].execute("STOP REPLICA IO_THREAD")
-            blocker = fleet["r1"].connect(account=fleet.credentials.root)
-            with blocker.cursor() as cursor:
-                cursor.execute("FLUSH TABLES WITH READ LOCK")
+            release = await hold_rows(fleet["r1"])
             await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
             await eventually(lambda: has_unapplied(fleet["r1"]), within=10)
             leader = await suite.leader()
@@ -138,7 +136,7 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
                 return bool(found) and found[0].node != leader.name
 
             await eventually(is_adopted, within=20, message=suite.logs)
-            blocker.close()
+            release()
             recovery = await eventually(lambda: one_closed(others[0]), within=30, message=suite.logs)
             assert recovery is not None
             assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
