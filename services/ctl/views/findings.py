@@ -41,6 +41,7 @@ from services.ctl.text import (
 )
 from services.ctl.views.advice import advice_lines
 from services.shared.topology.codes import code_for
+from services.shared.topology.reading import STALE_AFTER
 
 
 def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: datetime) -> list[Line]:
@@ -123,9 +124,6 @@ def _some(where: Sequence[str]) -> str:
     more = f" and {len(where) - _NAMED} more" if len(where) > _NAMED else ""
     return ", ".join(where[:_NAMED]) + more
 
-
-STALE_AFTER: Final = timedelta(seconds=15)
-"""Older evidence, more than three default poll periods, proves little: discovery is not responding."""
 
 FLAPS: Final = 4
 """Changes within an hour that count as flapping: a failure and its end are two."""

@@ -48,7 +48,7 @@ class Claim:
 def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
     """Return the claims by server UUID, or by endpoint if the UUID is unknown.
 
-    A rival whose transactions a failover has given up has a claim of its own. Its fence takes over those that it finds,
+    The lost transactions of a rival are a separate claim. Those that its fence lists again then count for the fence,
     so that an acknowledgement of the fence ends their report.
 
     Args:
