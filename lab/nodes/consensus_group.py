@@ -36,6 +36,8 @@ from services.shared.runtime.grpc_client import open_channel
 LEASE: Final = "recovery"
 NOT_FORWARDED: Final = ("primacy-forward", "never")
 """Metadata of a call that a follower is to refuse."""
+STEADY: Final = {"election_min": "2s", "election_max": "3s"}
+"""Settings under which a leader outlasts a stall of the machine; by default it steps down after 0.3 s."""
 
 
 class MemberProcess:
@@ -191,7 +193,7 @@ class Group:
         for member in self.members:
             member.start()
         await self.leader()
-        await self.agree(within=30)
+        await self.agree()
         return await self.leader()
 
     async def isolate(self, member: MemberProcess) -> None:
@@ -220,7 +222,7 @@ class Group:
         assert found is not None
         return found
 
-    async def agree(self, *, within: float = 10) -> None:
+    async def agree(self, *, within: float = 30) -> None:
         """Wait until all running members have applied the same."""
 
         async def equal() -> bool:

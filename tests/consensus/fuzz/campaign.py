@@ -17,7 +17,7 @@ from typing import Final
 
 from primacy.consensus.v1 import raft_pb2 as pb
 
-from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
+from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
 from services.consensus.settings import ConsensusSettings
 from tests.consensus.fuzz.attacks import ATTACKS, Target
 
@@ -47,7 +47,7 @@ class Round:
 async def attacked_group() -> AsyncIterator[Group]:
     """Three members with a leader, with timers that a busy machine does not upset."""
     with tempfile.TemporaryDirectory(prefix="primacy-fuzz-") as directory:
-        async with consensus_group(Path(directory), extra={"profile": "wan"}) as group:
+        async with consensus_group(Path(directory), extra=STEADY) as group:
             await group.start()
             yield group
 

@@ -36,7 +36,7 @@ _SPARE_FILES: Final = 200
 _WRITE_S: Final = 1.0
 _SAMPLE_S: Final = 0.02
 _STARVED_MS: Final = 500.0
-"""Nearly half of the shortest election timeout of these groups: who waits for a processor for so long in one second may
+"""A quarter of the shortest election timeout of these groups: who waits for a processor for so long in one second may
 be late without any attack."""
 
 

@@ -32,6 +32,8 @@ LEASE: Final = ("recovery", 1, "s1", 7, 2, 1)
 """A row of `state_lease`."""
 STEP: Final = ("r1", 1, *(2, 7, None, b"\x00\xff", 5, 6, 9, "db1:3306")[: len(SHAPES[STEPS].values)])
 """A row of `state_step`."""
+_PATIENCE_S: Final = 30
+"""Longest wait for a server; a busy one takes longer than the default of a second to create a table."""
 
 
 def noop(index: int, term: int = 1) -> Entry:
@@ -69,13 +71,24 @@ class Database:
     @property
     def options(self) -> StoreOptions:
         """How it is opened unless a test says otherwise: as that of a listed member."""
-        return StoreOptions(bootstrap=GROUP, allow_volatile=True, acknowledged_file=self.directory / "acknowledged")
+        file = self.directory / "acknowledged"
+        return StoreOptions(bootstrap=GROUP, allow_volatile=True, acknowledged_file=file, timeout_s=_PATIENCE_S)
 
     def open(self, identity: StoreIdentity = IDENTITY, **options: Any) -> SqlStore:
         """Open it as a member's store; it is closed with the test."""
+        self.wait_until_unlocked()
         store = open_store(self.url, identity, replace(self.options, **options))
         self._open.append(store)
         return store
+
+    def wait_until_unlocked(self) -> None:
+        """Unless a store is open, wait for the server to drop its lock, which it does a moment after `close`."""
+        if self.server is None or not all(store._database._connection.closed for store in self._open):
+            return
+        lock = f"primacy-store-{IDENTITY.member_id}"
+        with self.server.connect(timeout_s=_PATIENCE_S) as connection, connection.cursor() as cursor:
+            cursor.execute("DO GET_LOCK(%s, %s)", (lock, _PATIENCE_S))
+            cursor.execute("DO RELEASE_LOCK(%s)", (lock,))
 
     def load(self, identity: StoreIdentity = IDENTITY, **options: Any) -> tuple[SqlStore, StoredState]:
         """Open it and load it, as a member does."""

@@ -102,7 +102,7 @@ async def test_server_is_named_so_that_it_can_be_told_from_those_the_suite_manag
 ) -> None:
     """14.3: the recovery beside the member compares, and has another member lead."""
     (row,) = schema.query("SELECT @@server_uuid")
-    async with consensus_group(tmp_path, size=1) as group:
+    async with consensus_group(tmp_path, size=1, extra={"store_stall": "60s"}) as group:
         (member,) = group.members
         member.environment["PRIMACY_CONSENSUS_STORE_URL"] = schema.url
         member.start()
@@ -122,12 +122,22 @@ def lose(store: SqlStore, cutter: CommitCutter, cut: Cut, write: StoreWrite = WR
         store.write(write)
 
 
+async def reconnect(store: SqlStore) -> None:
+    """Reconnect as the writer does: again and again, until the server has ended the former connection."""
+
+    def connected() -> bool:
+        store.reconnect()
+        return True
+
+    await eventually(connected, within=10, retry_on=StoreLost)
+
+
 @pytest.mark.parametrize("cut", [Cut.BEFORE, Cut.AFTER])
-def test_write_whose_commit_got_lost_happens_once(schema: Database, cutter: CommitCutter, cut: Cut) -> None:
+async def test_write_whose_commit_got_lost_happens_once(schema: Database, cutter: CommitCutter, cut: Cut) -> None:
     store, _ = through(schema, cutter).load()
     lose(store, cutter, cut)
     assert len(schema.query("SELECT * FROM raft_log")) == (1 if cut is Cut.BEFORE else 3)
-    store.reconnect()
+    await reconnect(store)
     store.write(WRITE, again=True)
     state = store.load()
     assert state.entries == entries(2, 3, 4)
@@ -143,13 +153,13 @@ def test_write_whose_commit_got_lost_happens_once(schema: Database, cutter: Comm
         pytest.param("DELETE FROM raft_mark", id="mark"),
     ],
 )
-def test_store_that_is_neither_before_nor_after_the_commit_is_given_up(
+async def test_store_that_is_neither_before_nor_after_the_commit_is_given_up(
     schema: Database, cutter: CommitCutter, meddle: str
 ) -> None:
     store, _ = through(schema, cutter).load()
     lose(store, cutter, Cut.AFTER)
     schema.execute(meddle)
-    store.reconnect()
+    await reconnect(store)
     with pytest.raises(StoreBroken):
         store.write(WRITE, again=True)
     store.close()
@@ -160,23 +170,18 @@ async def test_former_connection_is_ended_before_anything_is_read(schema: Databa
     lose(store, cutter, Cut.HALF)
     with pytest.raises(StoreLost, match="former connection"):
         store.reconnect()
-
-    async def connected() -> bool:
-        store.reconnect()
-        return True
-
-    await eventually(connected, within=10, retry_on=StoreLost)
+    await reconnect(store)
     store.write(WRITE, again=True)
     assert store.load().entries == entries(2, 3, 4)
     store.close()
 
 
-def test_killed_connection_is_replaced_and_the_write_repeated(schema: Database) -> None:
+async def test_killed_connection_is_replaced_and_the_write_repeated(schema: Database) -> None:
     store, _ = schema.load()
     schema.execute(f"KILL {store._database.raw.thread_id()}")
     with pytest.raises(StoreLost):
         store.write(StoreWrite(1, entries=entries(2)))
-    store.reconnect()
+    await reconnect(store)
     store.write(StoreWrite(1, entries=entries(2)), again=True)
     assert store.load().entries == entries(2)
 

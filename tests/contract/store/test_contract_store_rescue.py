@@ -49,6 +49,7 @@ class Rescue:
     def __call__(self, command: str, *arguments: str) -> tuple[int, dict[str, Any], str]:
         """Run a command; return its exit code, what it told, and what it complained about."""
         acknowledged = str(self._database.directory / "acknowledged")
+        self._database.wait_until_unlocked()
         code = main(
             (
                 command,

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from typing import Any
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import primary_pb2, state_pb2
+from primacy.consensus.v1 import lease_pb2, primary_pb2, state_pb2
 
 from lab.eventually import eventually
 from lab.nodes.consensus_group import Group, MemberProcess, acquire, new_id
@@ -45,6 +46,13 @@ async def all_vote(member: MemberProcess, expected: set[int], *, within: float =
     )
     assert found is not None
     return found
+
+
+async def reaches(session: Any, state: lease_pb2.KeepAliveResponse.State.ValueType) -> None:
+    """Read the stream of a session until it reports a state."""
+    async with asyncio.timeout(20):
+        while (await session.read()).state != state:
+            pass
 
 
 class Writer:

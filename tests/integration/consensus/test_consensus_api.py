@@ -19,6 +19,7 @@ from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 from lab.eventually import eventually
 from lab.nodes.consensus_group import (
     LEASE,
+    STEADY,
     Group,
     MemberProcess,
     acquire,
@@ -32,8 +33,12 @@ from services.consensus.core.state.journal import MAX_CLOSED
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
+from tests.integration.consensus.operating import reaches
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+ELECTION_MIN_MS = 2_000
+"""Of `STEADY`; no leader lease is longer."""
 
 
 async def refusal(call: Awaitable[Any]) -> RemoteError:
@@ -103,7 +108,7 @@ async def test_all_members_agree_on_the_leader(group: Group) -> None:
     status = await leader.status()
     assert (status.role, status.quorum_have, status.quorum_need) == (pb.ROLE_LEADER, 3, 2)
     assert [peer.member.name for peer in status.peers] == ["node1", "node2", "node3"]
-    assert 0 < status.leader_lease_valid_for.ToMilliseconds() <= 300
+    assert 0 < status.leader_lease_valid_for.ToMilliseconds() <= ELECTION_MIN_MS
     assert not status.blockers
     for follower in group.others(leader):
         view = await follower.status()
@@ -191,7 +196,7 @@ async def test_follower_names_the_leader_and_its_services(group: Group) -> None:
 async def test_check_tells_the_newest_token_from_older_ones(group: Group) -> None:
     async with held_lease(group) as (leader, token):
         good = await leader.leases.Check(lease_pb2.CheckRequest(name=LEASE, fencing_token=token), timeout=5)
-        assert 0 < good.validity.valid_for.ToMilliseconds() <= 300
+        assert 0 < good.validity.valid_for.ToMilliseconds() <= ELECTION_MIN_MS
         stale = await refusal(
             leader.leases.Check(lease_pb2.CheckRequest(name=LEASE, fencing_token=token - 1), timeout=5)
         )
@@ -215,35 +220,32 @@ async def test_kept_lease_is_extended_at_each_round_and_lost_at_release(group: G
     await leader.leases.Release(
         lease_pb2.ReleaseRequest(name=LEASE, session_id=session, fencing_token=token), timeout=5
     )
-
-    async def lost() -> bool:
-        return bool((await read(stream)).state == lease_pb2.KeepAliveResponse.STATE_LOST)
-
-    await eventually(lost, within=2)
+    await reaches(stream, lease_pb2.KeepAliveResponse.STATE_LOST)
 
 
 @pytest.mark.parametrize("broken", [pytest.param(True, id="stream-broken"), pytest.param(False, id="silent")])
-async def test_session_that_is_not_heard_loses_its_lease(group: Group, broken: bool) -> None:
-    leader = await group.leader()
-    session = new_id()
-    token = (await acquire(leader, session)).lease.fencing_token
-    stream = leader.leases.KeepAlive()
-    await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
-    await read(stream)
-    if broken:
+async def test_session_that_is_not_heard_loses_its_lease(tmp_path: Path, broken: bool) -> None:
+    async with consensus_group(tmp_path, 1, extra={**STEADY, "session_ttl": "600ms"}) as group:
+        leader = await group.start()
+        session = new_id()
+        token = (await acquire(leader, session)).lease.fencing_token
+        stream = leader.leases.KeepAlive()
+        await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
+        await read(stream)
+        if broken:
+            stream.cancel()
+
+        async def granted_to_another() -> int:
+            other = new_id()
+            newer = (await acquire(leader, other)).lease.fencing_token
+            await leader.leases.Release(
+                lease_pb2.ReleaseRequest(name=LEASE, session_id=other, fencing_token=newer), timeout=5
+            )
+            return newer
+
+        newer = await eventually(granted_to_another, within=5, retry_on=grpc.aio.AioRpcError)
+        assert newer > token
         stream.cancel()
-
-    async def granted_to_another() -> int:
-        other = new_id()
-        newer = (await acquire(leader, other)).lease.fencing_token
-        await leader.leases.Release(
-            lease_pb2.ReleaseRequest(name=LEASE, session_id=other, fencing_token=newer), timeout=5
-        )
-        return newer
-
-    newer = await eventually(granted_to_another, within=5, retry_on=grpc.aio.AioRpcError)
-    assert newer > token
-    stream.cancel()
 
 
 async def test_token_of_another_session_keeps_nothing_alive(group: Group) -> None:
@@ -627,7 +629,7 @@ async def test_unknown_recovery_is_told_as_such(group: Group) -> None:
 
 
 async def test_stream_of_records_reports_those_that_the_journal_has_dropped(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, 1) as group:
+    async with consensus_group(tmp_path, 1, extra=STEADY) as group:
         group.members[0].start()
         async with held_lease(group) as (leader, token):
 

@@ -19,7 +19,7 @@ from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority, Certificate
 from lab.nodes.command_line import primacy
-from lab.nodes.consensus_group import MemberProcess, consensus_group
+from lab.nodes.consensus_group import STEADY, MemberProcess, consensus_group
 from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.consensus.test_consensus_tls import accepts_callers, equip
 
@@ -52,8 +52,8 @@ def downtime(reason: str) -> pb.BeginDowntimeRequest:
 async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     ann, bob = authority.issue("ann", "admin"), authority.issue("bob", "operator")
-    extra = {"audit_log": str(tmp_path / "audit.log")}
-    async with consensus_group(tmp_path, extra=extra) as group:
+    log = tmp_path / "audit.log"
+    async with consensus_group(tmp_path, extra={**STEADY, "audit_log": str(log)}) as group:
         for member in group.members:
             equip(member, authority.issue(member.name))
             member.start()
@@ -81,7 +81,8 @@ async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_
 
         async def known(count: int) -> bool:
             stub = audit_pb2_grpc.AuditServiceStub(other.channel)
-            return len((await stub.ListAuditRecords(audit_pb2.ListAuditRecordsRequest())).records) == count
+            records = (await stub.ListAuditRecords(audit_pb2.ListAuditRecordsRequest())).records
+            return log.exists() and len(records) == len(log.read_bytes().splitlines()) == count
 
         await eventually(partial(known, 4), within=10)
         leader.kill()
@@ -103,5 +104,5 @@ async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_
             ("cert:ann", "carl", "OK"),
         ]
         assert json.loads(records[0]["replaced"])["setting"]["value"] == "off"
-    written = (tmp_path / "audit.log").read_text(encoding="utf-8").splitlines()
+    written = log.read_text(encoding="utf-8").splitlines()
     assert sorted(json.loads(each)["caller"] for each in written) == ["cert:ann"] * 2 + ["cert:bob"] * 3

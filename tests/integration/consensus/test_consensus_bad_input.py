@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ from primacy.consensus.v1 import raft_pb2 as pb
 from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from lab.eventually import eventually
-from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
+from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
 from services.shared.runtime.status import parse_error
 from tests.consensus.fuzz.attacks import OVERSIZE
 from tests.consensus.fuzz.campaign import resident_kb, target_of
@@ -23,12 +23,16 @@ SILENT = 2_000
 
 
 @pytest.fixture
-async def group(tmp_path: Path) -> AsyncIterator[Group]:
+def timers() -> Mapping[str, str]:
+    """The defaults, unless a test has a parameter of this name."""
+    return {}
+
+
+@pytest.fixture
+async def group(tmp_path: Path, timers: Mapping[str, str]) -> AsyncIterator[Group]:
     """Three members with a leader."""
-    async with consensus_group(tmp_path) as made:
-        for member in made.members:
-            member.start()
-        await made.leader(within=20)
+    async with consensus_group(tmp_path, extra=timers) as made:
+        await made.start()
         yield made
 
 
@@ -70,6 +74,7 @@ async def test_bad_callers_are_refused_by_name(group: Group) -> None:
         assert too_long.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.parametrize("timers", [STEADY], ids=["steady"])
 async def test_silent_connections_cost_nothing(group: Group) -> None:
     leader = await group.leader()
     term, before_kb = (await leader.status()).term, resident_kb(leader)

@@ -9,14 +9,14 @@ import grpc
 import pytest
 from primacy.consensus.v1 import primary_pb2, state_pb2
 
-from lab.nodes.consensus_group import Group, acquire, consensus_group, new_id, register
+from lab.nodes.consensus_group import STEADY, Group, acquire, consensus_group, new_id, register
 from services.shared.runtime.status import parse_error
 
 
 @pytest.fixture
 async def group(tmp_path: Path) -> AsyncIterator[Group]:
     """Three members that follow a leader."""
-    async with consensus_group(tmp_path) as made:
+    async with consensus_group(tmp_path, extra=STEADY) as made:
         for member in made.members:
             member.start()
         await made.leader(within=20)

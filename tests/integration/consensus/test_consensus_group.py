@@ -8,13 +8,13 @@ import grpc
 import pytest
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
-from lab.eventually import eventually
-from lab.nodes.consensus_group import LEASE, acquire, consensus_group, new_id, read, register
+from lab.nodes.consensus_group import LEASE, STEADY, acquire, consensus_group, new_id, read, register
 from services.shared.runtime.status import parse_error
+from tests.integration.consensus.operating import reaches
 
 
 async def test_three_members_commit_and_survive_the_leaders_death(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path) as group:
+    async with consensus_group(tmp_path, extra=STEADY) as group:
         leader = await group.start()
         token = (await acquire(leader)).lease.fencing_token
         recovery = await register(leader, token)
@@ -36,7 +36,7 @@ async def test_three_members_commit_and_survive_the_leaders_death(tmp_path: Path
 
 
 async def test_restart_of_all_keeps_the_state(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path) as group:
+    async with consensus_group(tmp_path, extra=STEADY) as group:
         leader = await group.start()
         token = (await acquire(leader)).lease.fencing_token
         recovery = await register(leader, token)
@@ -52,14 +52,14 @@ async def test_restart_of_all_keeps_the_state(tmp_path: Path) -> None:
 
 
 async def test_one_member_alone_is_its_own_quorum(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, size=1) as group:
+    async with consensus_group(tmp_path, size=1, extra=STEADY) as group:
         group.member(1).start()
         leader = await group.leader()
         assert (await acquire(leader)).lease.fencing_token > 0
 
 
 async def test_isolated_leader_loses_its_lease_and_refuses(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, linked=True) as group:
+    async with consensus_group(tmp_path, linked=True, extra=STEADY) as group:
         leader = await group.start()
         session = new_id()
         token = (await acquire(leader, session)).lease.fencing_token
@@ -70,11 +70,7 @@ async def test_isolated_leader_loses_its_lease_and_refuses(tmp_path: Path) -> No
         await group.isolate(leader)
         successor = await group.leader(among=group.others(leader))
         newer = (await acquire(successor)).lease.fencing_token
-
-        async def lost() -> bool:
-            return bool((await read(stream)).state == lease_pb2.KeepAliveResponse.STATE_LOST)
-
-        await eventually(lost, within=2, message="LOST is pushed")
+        await reaches(stream, lease_pb2.KeepAliveResponse.STATE_LOST)
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await register(leader, token)
         assert parse_error(refused.value).reason == "NO_LEADER"

@@ -10,7 +10,7 @@ from pathlib import Path
 import yaml
 
 from lab.eventually import eventually
-from lab.nodes.consensus_group import MemberProcess, acquire, consensus_group
+from lab.nodes.consensus_group import STEADY, MemberProcess, acquire, consensus_group
 from lab.nodes.forked import REPOSITORY
 
 PREFIX = "primacy_consensus_"
@@ -50,7 +50,7 @@ def documented() -> set[str]:
 
 
 async def test_leader_serves_what_alerts_and_manual_name(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, 3, extra={"metrics_listen": "127.0.0.1:0"}) as group:
+    async with consensus_group(tmp_path, 3, extra={**STEADY, "metrics_listen": "127.0.0.1:0"}) as group:
         leader = await group.start()
         await acquire(leader)
         seen: set[str] = set()

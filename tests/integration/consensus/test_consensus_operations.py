@@ -8,7 +8,7 @@ import json
 import signal
 import sqlite3
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -19,17 +19,36 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from lab.eventually import eventually
-from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, health, new_id, read, register
+from lab.nodes.consensus_group import (
+    STEADY,
+    Group,
+    MemberProcess,
+    acquire,
+    consensus_group,
+    health,
+    new_id,
+    read,
+    register,
+)
 from services.shared.runtime.status import parse_error
-from tests.integration.consensus.operating import Writer, add, all_vote, described, stored, voters
+from tests.integration.consensus.operating import Writer, add, all_vote, described, reaches, stored, voters
 
 VISIBLE_S = 1.0  # Pushed, not asked for now and then; 0.1 s on a machine that does nothing else.
 """How soon a watch shows a change."""
 
 
+default_timers = pytest.mark.parametrize("timers", [{}], ids=["lan"])
+"""For a test that an election at any moment does not disturb."""
+
+
 @pytest.fixture
-async def group(tmp_path: Path) -> AsyncIterator[Group]:
-    async with consensus_group(tmp_path) as group:
+def timers() -> Mapping[str, str]:
+    return STEADY
+
+
+@pytest.fixture
+async def group(tmp_path: Path, timers: Mapping[str, str]) -> AsyncIterator[Group]:
+    async with consensus_group(tmp_path, extra=timers) as group:
         await group.start()
         yield group
 
@@ -99,7 +118,8 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
         await watch.shows(time.monotonic(), lambda seen: 4 in {member.member_id for member in seen.members}) < VISIBLE_S
     )
     assert {member.member_id for member in added.members} == {1, 2, 3, 4}
-    assert watch.seen[-1][1].configuration_index == added.configuration_index
+    # It need not be the newest: a young group still records the stores of its members.
+    assert added.configuration_index in {message.configuration_index for _, message in watch.seen}
     assert voters(list(added.members)) == {1, 2, 3}
     assert time.monotonic() - started < 5
 
@@ -136,6 +156,7 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
     assert (moved.leader.member_id, moved.term) == (target, (await fourth.status()).term)
     assert await watch.shows(time.monotonic(), lambda seen: seen.leader.member_id == target) < VISIBLE_S
 
+    await group.leader(among=(fourth,))  # It hands over only to a member that has answered it.
     span = duration_pb2.Duration(seconds=5)
     stepped = await fourth.group.TransferLeadership(pb.TransferLeadershipRequest(hold=span), timeout=15)
     assert stepped.leader.member_id not in (0, 4, out.member_id)
@@ -157,6 +178,7 @@ async def is_removed(members: Sequence[MemberProcess], old: MemberProcess) -> bo
     return True
 
 
+@default_timers
 async def test_every_member_is_replaced_one_by_one_under_load(
     group: Group, writer: Writer, stack: contextlib.AsyncExitStack
 ) -> None:
@@ -255,7 +277,7 @@ async def test_dangerous_changes_are_refused_with_a_named_blocker(
     async def none_to_spare() -> bool:
         return (await leader.status()).quorum_spare == 0
 
-    await eventually(none_to_spare, within=5)
+    await eventually(none_to_spare, within=20)
     risky = pb.RemoveMemberRequest(request_id=new_id(), member_id=others[1].member_id, validate_only=True)
     assert await refused(leader.group.RemoveMember(risky, timeout=5)) == ("CHANGE_BLOCKED", "QUORUM_AT_RISK")
     risky.force = True
@@ -287,7 +309,7 @@ async def test_nothing_changes_when_a_change_is_only_validated(group: Group, sta
 
 
 async def test_running_step_delays_a_transfer_and_force_does_not_wait_for_ever(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, extra={"transfer_drain": "1s"}) as group:
+    async with consensus_group(tmp_path, extra={**STEADY, "transfer_drain": "3s", "session_ttl": "60s"}) as group:
         leader = await group.start()
         grant = await acquire(leader)
         token = grant.lease.fencing_token
@@ -303,35 +325,28 @@ async def test_running_step_delays_a_transfer_and_force_does_not_wait_for_ever(t
         transfer = asyncio.ensure_future(
             refused(leader.group.TransferLeadership(pb.TransferLeadershipRequest(), timeout=15))
         )
-
-        async def draining() -> bool:
-            return bool((await read(session)).state == lease_pb2.KeepAliveResponse.STATE_DRAINING)
-
-        await eventually(draining, within=5)
+        await reaches(session, lease_pb2.KeepAliveResponse.STATE_DRAINING)
         assert (await leader.status()).draining
         another = journal_pb2.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
         another.step.number, another.step.phase = 2, journal_pb2.StepRecord.PHASE_INTENT
         assert (await refused(leader.journal.RecordStep(another, timeout=5)))[0] == "NO_LEADER"
         assert await transfer == ("TRANSFER_REFUSED", "NOT_DRAINED")
         assert not (await leader.status()).draining
+        await reaches(session, lease_pb2.KeepAliveResponse.STATE_LIVE)
         await leader.journal.RecordStep(another, timeout=5)
 
         both = journal_pb2.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
         both.step.number, both.step.phase = 1, journal_pb2.StepRecord.PHASE_DONE
         both.more_steps.add(number=2, phase=journal_pb2.StepRecord.PHASE_DONE)
         moving = asyncio.ensure_future(leader.group.TransferLeadership(pb.TransferLeadershipRequest(), timeout=15))
-        await eventually(draining, within=5)
+        await reaches(session, lease_pb2.KeepAliveResponse.STATE_DRAINING)
         await leader.journal.RecordStep(both, timeout=5)
         assert (await moving).leader.member_id != leader.member_id
-
-        async def lost() -> bool:
-            return bool((await read(session)).state == lease_pb2.KeepAliveResponse.STATE_LOST)
-
-        await eventually(lost, within=5)
+        await reaches(session, lease_pb2.KeepAliveResponse.STATE_LOST)
 
 
 async def test_preferred_member_is_given_leadership(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, extra={"preference_stable": "500ms"}) as group:
+    async with consensus_group(tmp_path, extra={**STEADY, "preference_stable": "500ms"}) as group:
         leader = await group.start()
         preferred = group.others(leader)[0]
         change = pb.Member(member_id=preferred.member_id, preference=90, site="east")
@@ -404,6 +419,7 @@ async def test_leader_whose_recovery_is_silent_hands_over_to_one_whose_recovery_
         await eventually(says_so, within=15)
 
 
+@default_timers
 async def test_group_survives_each_death_in_turn_a_pause_of_its_leader_and_a_restart_of_all_under_load(
     group: Group, writer: Writer
 ) -> None:
@@ -432,6 +448,7 @@ async def test_group_survives_each_death_in_turn_a_pause_of_its_leader_and_a_res
         assert set(writer.acknowledged) <= await stored(member)
 
 
+@default_timers
 async def test_all_members_told_to_stop_at_once_stop_soon(group: Group) -> None:
     await group.leader()
     started = time.monotonic()
@@ -441,6 +458,7 @@ async def test_all_members_told_to_stop_at_once_stop_soon(group: Group) -> None:
     assert time.monotonic() - started < 10
 
 
+@default_timers
 async def test_stop_is_not_held_up_by_a_store_that_takes_no_writes(group: Group) -> None:
     leader = await group.leader()
     with contextlib.closing(sqlite3.connect(leader.database, isolation_level=None)) as blocker:

@@ -17,7 +17,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from lab.eventually import eventually
-from lab.nodes.consensus_group import MemberProcess, acquire, consensus_group, new_id, read
+from lab.nodes.consensus_group import STEADY, MemberProcess, acquire, consensus_group, new_id, read
 from services.shared.registry.policy import values_of
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
@@ -34,7 +34,7 @@ WHY = "disk is replaced"
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def member(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[MemberProcess]:
     """The one member of a group that leads."""
-    async with consensus_group(tmp_path_factory.mktemp("one"), 1) as group:
+    async with consensus_group(tmp_path_factory.mktemp("one"), 1, extra=STEADY) as group:
         group.members[0].start()
         await group.leader(within=60)
         yield group.members[0]
@@ -270,6 +270,15 @@ async def test_malformed_request_names_the_field(
     assert (refused.code, refused.metadata["field"]) == (grpc.StatusCode.INVALID_ARGUMENT, field)
 
 
+async def next_change(stream: Any) -> Any:
+    """Return the next message of a watch that does not merely show that it lives."""
+    async with asyncio.timeout(10):
+        while True:
+            message = await stream.read()
+            if message.changed or message.removed:
+                return message
+
+
 async def test_watch_tells_everything_then_changes_then_that_it_lives(
     registry: RegistryServiceAsyncStub,
 ) -> None:
@@ -279,11 +288,11 @@ async def test_watch_tells_everything_then_changes_then_that_it_lives(
     assert snapshot.complete
     assert pb.RegistryItem(tag=kept) in snapshot.changed
     changed = (await registry.SetTag(pb.SetTagRequest(instance=at("w1"), name="kept", value="x", **origin()))).tag
-    message = await read(stream)
+    message = await next_change(stream)
     assert list(message.changed) == [pb.RegistryItem(tag=changed)]
     assert message.revision > snapshot.revision
     await registry.DeleteTag(pb.DeleteTagRequest(instance=at("w1"), name="kept", **origin()))
-    message = await read(stream)
+    message = await next_change(stream)
     assert (list(message.changed), list(message.removed)) == ([], [pb.RegistryItem(tag=changed)])
     progress = await read(stream)
     assert (list(progress.changed), list(progress.removed), progress.complete) == ([], [], True)
@@ -346,7 +355,7 @@ async def test_automatic_recovery_is_gated_again_where_it_is_registered(
 
 @pytest.mark.asyncio(loop_scope="function")
 async def test_any_member_takes_a_write_and_answers_not_from_before_it(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path) as group:
+    async with consensus_group(tmp_path, extra=STEADY) as group:
         for each in group.members:
             each.start()
         follower, other = group.others(await group.leader(within=60))

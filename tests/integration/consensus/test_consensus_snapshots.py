@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from lab.eventually import eventually
-from lab.nodes.consensus_group import MemberProcess, acquire, consensus_group, register
+from lab.nodes.consensus_group import STEADY, MemberProcess, acquire, consensus_group, register
 
-SHORT = {"snapshot_entries": "20", "trailing_entries": "5", "max_log": "1KiB", "session_ttl": "60s"}
+SHORT = {**STEADY, "snapshot_entries": "20", "trailing_entries": "5", "max_log": "1KiB", "session_ttl": "60s"}
 """A log that is compacted soon, whoever is behind."""
 
 

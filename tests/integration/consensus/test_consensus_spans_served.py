@@ -25,22 +25,17 @@ async def test_call_that_brings_a_trace_is_told_step_by_step_and_others_are_not(
         metadata = (("traceparent", f"00-{TRACE_ID}-00f067aa0ba902b7-01"),)
         await member.leases.Acquire(request, timeout=10, metadata=metadata)
 
-        async def told() -> bool:
-            return '"name": "propose"' in member.output
-
-        await eventually(told, within=30, message=lambda: member.output[-3000:])
-        spans = re.findall(r'^    "name": "(.*)",\s+"context": {\s+"trace_id": "0x(\w+)"', member.output, re.MULTILINE)
+        # The span of the call ends after those within it, so it is sent last.
+        call = "/primacy.consensus.v1.LeaseService/Acquire"
+        whole = re.compile(rf'^    "name": "{call}",$.*?^}}$', re.MULTILINE | re.DOTALL)
+        await eventually(lambda: whole.search(member.output), within=30, message=lambda: member.output[-3000:])
+        output = member.output
+        spans = re.findall(r'^    "name": "(.*)",\s+"context": {\s+"trace_id": "0x(\w+)"', output, re.MULTILINE)
         # One read in a hundred begins a trace, and the wait for a leader repeats one.
         sampled = {trace_id for name, trace_id in spans if name.endswith("/GetStatus")}
         names = [name for name, trace_id in spans if trace_id not in sampled]
-        assert sorted(names) == [
-            "/primacy.consensus.v1.LeaseService/Acquire",
-            "apply",
-            "persist",
-            "propose",
-            "replicate",
-        ]
-        traces = set(re.findall(r'"trace_id": "0x(\w+)"', member.output))
+        assert sorted(names) == [call, "apply", "persist", "propose", "replicate"]
+        traces = set(re.findall(r'"trace_id": "0x(\w+)"', output))
         assert traces - sampled == {TRACE_ID}
 
 

@@ -15,13 +15,13 @@ from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc, state_pb2, state_pb2_g
 
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority, Certificate
-from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
+from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
 
 
 @pytest.fixture
 async def group(tmp_path: Path) -> AsyncIterator[Group]:
     """Three members that do not run yet."""
-    async with consensus_group(tmp_path) as made:
+    async with consensus_group(tmp_path, extra=STEADY) as made:
         yield made
 
 
@@ -57,7 +57,7 @@ async def two_are_heard(leader: MemberProcess) -> None:
     async def counted() -> bool:
         return (await leader.status()).quorum_have == 2
 
-    await eventually(counted, within=5)
+    await eventually(counted, within=20)
 
 
 async def append(

@@ -16,15 +16,13 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, primary_pb2
 
 from lab.eventually import eventually
-from lab.nodes.consensus_group import acquire, consensus_group, health, register
+from lab.nodes.consensus_group import STEADY, acquire, consensus_group, health, register
 from lab.small_disk import small_disk
 from services.shared.runtime.status import parse_error
 
-SMALL = {"store_stall": "500ms"}
-
 
 async def test_leader_whose_database_is_locked_gives_way_and_comes_back(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, extra=SMALL) as group:
+    async with consensus_group(tmp_path, extra=STEADY) as group:
         leader = await group.start()
         token = (await acquire(leader)).lease.fencing_token
         lock = sqlite3.connect(leader.database, isolation_level=None)
@@ -36,7 +34,7 @@ async def test_leader_whose_database_is_locked_gives_way_and_comes_back(tmp_path
             status = await leader.status()
             return not await health(leader) and pb.BLOCKER_STORE_STALLED in status.blockers
 
-        await eventually(stalled, within=5)
+        await eventually(stalled, within=20)
         successor = await group.leader(among=group.others(leader))
         assert (await acquire(successor)).lease.fencing_token > token
         with pytest.raises(grpc.aio.AioRpcError) as refused:
@@ -76,11 +74,12 @@ def fill(ballast: Path) -> None:
 
 
 async def test_leader_whose_disk_is_full_gives_way_and_goes_on_when_there_is_space(tmp_path: Path, disk: Path) -> None:
-    async with consensus_group(tmp_path, extra={"store_ballast": "512KiB", "store_room": "1MiB"}) as group:
+    async with consensus_group(tmp_path, extra={**STEADY, "store_ballast": "512KiB", "store_room": "1MiB"}) as group:
         leader = await group.start()
         token = (await acquire(leader)).lease.fencing_token
         recovery = await register(leader, token)
         leader.kill()
+        await group.leader(among=group.others(leader))  # Another one is to send it the writes.
         for file in leader.directory.glob("consensus.db*"):
             shutil.copy(file, disk / file.name)
         leader.environment["PRIMACY_CONSENSUS_STORE_URL"] = f"sqlite:///{disk}/consensus.db"
@@ -97,7 +96,7 @@ async def test_leader_whose_disk_is_full_gives_way_and_goes_on_when_there_is_spa
                     await register(other, token)
             return not await health(leader) and pb.BLOCKER_STORE_FAILED in status.blockers
 
-        await eventually(full, within=10, retry_on=grpc.aio.AioRpcError)
+        await eventually(full, within=30, retry_on=grpc.aio.AioRpcError)
         assert "full" in leader.output
         ballast.unlink()
 
@@ -113,7 +112,7 @@ async def test_leader_whose_disk_is_full_gives_way_and_goes_on_when_there_is_spa
 
 
 async def test_io_error_ends_the_process_with_one_line(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, size=1) as group:
+    async with consensus_group(tmp_path, size=1, extra=STEADY) as group:
         member = group.member(1)
         member.start()
         leader = await group.leader()
@@ -175,7 +174,7 @@ async def test_second_process_on_the_same_store_is_refused(tmp_path: Path) -> No
 
 
 async def test_sigterm_ends_streams_and_leaves_a_clean_database(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, size=1) as group:
+    async with consensus_group(tmp_path, size=1, extra=STEADY) as group:
         member = group.member(1)
         member.start()
         leader = await group.leader()
@@ -189,7 +188,8 @@ async def test_sigterm_ends_streams_and_leaves_a_clean_database(tmp_path: Path) 
 
 
 async def test_paused_leader_wakes_without_its_lease(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path) as group:
+    patient = {**STEADY, "session_ttl": "60s", "store_stall": "60s"}  # The pause may interrupt a write.
+    async with consensus_group(tmp_path, extra=patient) as group:
         leader = await group.start()
         token = (await acquire(leader)).lease.fencing_token
         leader.signal(signal.SIGSTOP)

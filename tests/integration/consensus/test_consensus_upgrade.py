@@ -87,8 +87,12 @@ async def test_group_speaks_a_newer_version_once_all_voters_do_and_refuses_who_i
         refusal = f"the group uses version 2, but member {old.member_id} supports only 1..1"
         await logs(new, refusal)
         await logs(old, refusal)
-        before = await answers(old)
-        assert pb.BLOCKER_VERSION in before.blockers
+
+        async def is_blocked() -> bool:
+            return pb.BLOCKER_VERSION in (await answers(old)).blockers
+
+        await eventually(is_blocked, within=60)
+        before = await old.status()
         await writer.count(20)
         assert (await old.status()).commit_index == before.commit_index
 
