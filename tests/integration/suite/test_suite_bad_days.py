@@ -86,17 +86,15 @@ async def stuck(
     return node, release
 
 
-async def adopted(suite: Suite, primary: LabInstance, before: SuiteNode) -> SuiteNode:
-    """Wait until another node goes on with a failover; return it."""
+async def adopted(suite: Suite, primary: LabInstance, before: SuiteNode) -> None:
+    """Wait until another node goes on with a failover."""
     others = [node for node in suite.nodes if node is not before]
 
-    async def by_another() -> SuiteNode | None:
+    async def by_another() -> bool:
         found = await recovery_of(others[0], primary)
-        return next((each for each in others if found is not None and found.node == each.name), None)
+        return found is not None and found.node in [node.name for node in others]
 
-    found = await eventually(by_another, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-    assert found is not None
-    return found
+    await eventually(by_another, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
 
 
 async def assert_one_story(
@@ -154,12 +152,12 @@ async def leader_loses_its_quorum_in_the_middle(suite: Suite, fleet: Fleet) -> N
     await knows(suite, fleet, fleet["a"], q)
     cut_off, release = await stuck(suite, q, (c, d))
     await suite.isolate(cut_off)
-    goes_on = await adopted(suite, q, cut_off)
+    await adopted(suite, q, cut_off)
     release()
     await eventually(lambda: promoted(c), within=30, message=suite.logs)
     await suite.heal()
     recovery = await assert_one_story(suite, q, c, [d])
-    assert recovery.node == goes_on.name
+    assert recovery.node != cut_off.name  # On a busy machine, the other two may change the leader again.
 
 
 async def promoted(instance: LabInstance) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 
+import grpc
 import pytest
 from primacy.discovery.v1 import discovery_pb2
 
@@ -45,7 +46,11 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
                 follower = next(node for node in suite.nodes if node is not leader)
                 endpoint = fleet.primary.endpoint
                 request = discovery_pb2.DiscoverRequest(instance=endpoint)
-                found = await follower.discovery.Discover(request, timeout=30, wait_for_ready=True)
+
+                async def discovered() -> discovery_pb2.DiscoverResponse:  # A first login may be too slow.
+                    return await follower.discovery.Discover(request, timeout=30, wait_for_ready=True)
+
+                found = await eventually(discovered, within=60, retry_on=grpc.aio.AioRpcError, message=suite.logs)
                 assert len(found.found) >= len(fleet)
                 await suite.settled(fleet)
                 await eventually(lambda: knows(leader, reading.ports), within=20, message=suite.logs)

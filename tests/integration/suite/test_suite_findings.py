@@ -14,7 +14,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.operator import Operator
-from lab.nodes.outcome import assert_failed_over
+from lab.nodes.outcome import assert_failed_over, fence_of
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import replicate
 from services.shared.runtime.nodes import Service
@@ -162,9 +162,13 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     await primary.execute("INSERT INTO app.once VALUES (3)")
     primary.kill()
     successor = await assert_failed_over(suite, fleet, primary)
-    down = await finds(node, primary, pb.FINDING_KIND_SERVER_DOWN)
-    assert down.cluster_alias != primary.endpoint, "the cluster is not called by a dead server"
+
+    async def is_renamed() -> bool:  # The alias follows once the successor has been read without its channel.
+        return (await finds(node, primary, pb.FINDING_KIND_SERVER_DOWN)).cluster_alias != primary.endpoint
+
+    await eventually(is_renamed, within=30, message="the cluster is not called by a dead server")
     await primary.start()
+    await fence_of(suite, primary)  # A fence after the acknowledgement would report the loss again.
     lost = await finds(node, primary, pb.FINDING_KIND_TRANSACTIONS_LOST)
     assert lost.severity == pb.SEVERITY_CRITICAL
     assert lost.gtid_set.startswith(primary.server_uuid)

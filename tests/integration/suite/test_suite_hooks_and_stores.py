@@ -74,6 +74,10 @@ def steps_of(recovery: pb.Recovery) -> dict[str, pb.Step]:
     return {step.subject: step for step in recovery.steps if step.subject}
 
 
+def end_of(step: pb.Step) -> datetime:
+    return step.start_time.ToDatetime() + step.elapsed.ToTimedelta()
+
+
 async def closed_recovery(suite: Suite, failed: LabInstance) -> pb.Recovery:
     """Wait until every hook and store of a recovery has an outcome."""
 
@@ -131,17 +135,16 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
             assert steps["pre_failover/fails"].error.endswith("no")
             assert steps["post_take_primary/hangs"].error == "killed after 2 s: hanging"
             assert steps[hanging].error.startswith(hanging)
-            ends = {step.kind: step.start_time.ToDatetime() + step.elapsed.ToTimedelta() for step in recovery.steps}
-            slowest = max(ends[pb.STEP_KIND_HOOK], ends[pb.STEP_KIND_STORE])
+            ends = {step.kind: end_of(step) for step in recovery.steps}
             begins = [step.start_time.ToDatetime() for step in recovery.steps if step.kind == pb.STEP_KIND_STORE]
             assert all(ends[pb.STEP_KIND_PUBLISH] <= each for each in begins), "the directory first, stores after"
             outage = writer.outage(fleet.primary.endpoint)
             assert outage is not None
             age = timedelta(microseconds=(time.monotonic_ns() - outage.first.time_ns) / 1000)
-            hung = steps[hanging].start_time.ToDatetime() + steps[hanging].elapsed.ToTimedelta()
+            hung, killed = end_of(steps[hanging]), end_of(steps["post_take_primary/hangs"])
             assert datetime.now(UTC).replace(tzinfo=None) - age < hung, "writes went on while a store was hanging"
             assert steps[hanging].elapsed.ToTimedelta() > timedelta(seconds=1)
-            assert ends[pb.STEP_KIND_VERIFY] < slowest - timedelta(seconds=1), "nothing waited for what hangs"
+            assert ends[pb.STEP_KIND_VERIFY] < min(hung, killed), "nothing waited for what hangs"
 
             await says(store, key, successor.endpoint, epoch="2")
             lines = [line.split() for line in notes.read_text().splitlines()]
