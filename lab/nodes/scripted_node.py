@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
 import grpc
@@ -27,8 +27,6 @@ from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.advice.convert import advice_to_proto
 from services.shared.runtime.grpc_server import server_credentials
 from services.shared.topology.convert import key_from_proto
-
-_PROGRESS_S: Final = 1.0
 
 
 def cluster_named(name: str, replicas: int, version: str = "9.7.4", domain: str = "") -> list[pb.Instance]:
@@ -77,12 +75,14 @@ class ScriptedNode(grpc.GenericRpcHandler):
         member: The member of the group on this node.
         answers: By name of the method: what makes the response from the request.
         first: By name of a stream: what makes its first message.
+        progress_s: The longest silence of a stream.
     """
 
     def __init__(self, instances: Iterable[pb.Instance]) -> None:
         self.instances = {key_from_proto(each.endpoint).host: each for each in instances}
         self.member = consensus_pb2.Member(member_id=1, name="node1")
         self.answers: dict[str, Callable[[Any], Message]] = {"GetStatus": self._status}
+        self.progress_s = 1.0
         self._fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_HEALTHY)
         self._methods = all_methods()
         self._streams: dict[str, list[asyncio.Queue[Message]]] = {}
@@ -156,10 +156,11 @@ class ScriptedNode(grpc.GenericRpcHandler):
             yield method.response() if first is None else first()
             while True:
                 try:
-                    async with asyncio.timeout(_PROGRESS_S):
-                        yield await queue.get()
+                    async with asyncio.timeout(self.progress_s):
+                        message = await queue.get()
                 except TimeoutError:
-                    yield self._progress(method)
+                    message = self._progress(method)
+                yield message
 
         return call
 

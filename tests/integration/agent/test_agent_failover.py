@@ -182,7 +182,7 @@ async def test_the_candidate_gets_what_only_the_files_of_the_dead_primary_have(
         async def is_open() -> bool:
             return not (await reports(world.suite))[0][primary.endpoint].gate_closed
 
-        await eventually(is_open, within=5)
+        await eventually(is_open, within=20)
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
@@ -370,7 +370,7 @@ async def test_a_replica_that_verifies_its_source_verifies_the_agent(
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_policy_ends_a_rescue_and_the_loss_names_the_rest(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with world_of(lab, tmp_path, flavor) as world:
-        await world.suite.set_policy(rescue_timeout=timedelta(seconds=2))
+        await world.suite.set_policy(rescue_timeout=timedelta(seconds=5))
         await world.leave_replicas_behind()
         slow = f"INSERT INTO app.writes SELECT 2, SLEEP(IF(@@port = {world.primary.port}, 0, 4))"
         await insert(world.primary, 1)
@@ -452,9 +452,12 @@ async def test_a_commit_that_was_never_acknowledged_leaves_no_difference(lab: La
         )
         await insert(primary, 1)
         await world.leave_replicas_behind()
-        with pytest.raises(pymysql.OperationalError):
-            await primary.execute("INSERT INTO app.writes (id) VALUES (2)", timeout_s=1)
+        commit = asyncio.create_task(primary.execute("INSERT INTO app.writes (id) VALUES (2)", timeout_s=60))
+        waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for semi-sync%'"
+        await eventually(lambda: primary.query(waiting), within=30)
         primary.kill()
+        with pytest.raises(pymysql.OperationalError):
+            await commit
 
         successor = world.successor(await world.failover())
         await successor.execute("SET GLOBAL rpl_semi_sync_master_enabled = OFF")

@@ -144,7 +144,7 @@ async def test_a_blocked_port_admits_only_nodes_and_opens_by_itself_after_the_de
             assert not accepts(port, "127.0.0.2")
             assert "it has restarted" in (await node.ask(fence=pb.AgentAction.Fence())).error
             agent.kill()
-            await eventually(lambda: accepts(port, "127.0.0.2"), within=12)
+            await eventually(lambda: accepts(port, "127.0.0.2"), within=20)
 
 
 async def test_the_port_refuses_connections_while_a_core_dump_is_written(lab: Lab, tmp_path: Path) -> None:

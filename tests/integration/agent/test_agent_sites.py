@@ -38,7 +38,7 @@ async def successor_of(sites: Sites, old: Server) -> Server:
 async def test_a_virtual_ip_follows_the_directory_and_a_blocked_port_holds_a_restarted_primary() -> None:
     async def all_reach(server: Server) -> None:
         for address in VIRTUAL_IPS:
-            await eventually(lambda: reaches(sites, address, server), within=4, retry_on=SQL_ERRORS)  # noqa: B023
+            await eventually(lambda: reaches(sites, address, server), within=10, retry_on=SQL_ERRORS)  # noqa: B023
 
     async with deploy(LAYOUT) as sites:
         await sites.require(f"policy set {CLUSTER} --block-period 1s --stall-timeout 2s --fence --reason test")

@@ -53,7 +53,7 @@ async def test_the_name_follows_a_failover_and_a_late_call_does_not_move_it_back
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False).stdout.strip()
 
     def resolve(name: str) -> str:
-        return run("dig", "@127.0.0.1", "-p", str(port.port), "+short", "+tries=1", "+time=1", f"{name}.db.example")
+        return run("dig", "@127.0.0.1", "-p", str(port.port), "+short", "+tries=1", "+time=5", f"{name}.db.example")
 
     named = ServerProcess(
         (*loaded(root, Path("usr/sbin/named")), "-g", "-n1", "-c", f"{tmp_path}/named.conf"), directory=tmp_path

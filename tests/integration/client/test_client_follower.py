@@ -108,8 +108,8 @@ async def test_tls_and_tokens(tmp_path: Path) -> None:
             await fails_with(follower, "NOT_FOUND")
         with PrimaryFollower("shop", nodes, tls=Tls(own.ca, foreign.cert, foreign.key)) as follower:
             await fails_with(follower, "UNAVAILABLE")
-            foreign.key.write_bytes(own.key.read_bytes())
-            foreign.cert.write_bytes(own.cert.read_bytes())
+            own.key.replace(foreign.key)  # The follower may read the files at any moment.
+            own.cert.replace(foreign.cert)
             await follows(follower, "db1:3306")
 
 

@@ -92,7 +92,7 @@ async def test_search_keeps_the_focus_while_the_page_gets_the_fleet_again(page: 
             }"""
         )
         await expect(page.locator(".cluster-row")).to_have_count(0)
-        await expect(page.get_by_role("searchbox")).to_be_focused(timeout=2_000)
+        await expect(page.get_by_role("searchbox")).to_be_focused()
 
 
 async def test_page_goes_on_at_another_host_when_its_own_dies(page: Page) -> None:

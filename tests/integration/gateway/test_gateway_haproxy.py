@@ -103,6 +103,8 @@ async def _site(host: str = HOST, source: PackageSource = SOURCE) -> AsyncIterat
     entry = ports_in_a_row(6)
     servers = tuple(range(entry + 3, entry + 6))
     nodes = [RoutingNode(servers[:2], _FAILURE_TIMEOUT_S, host) for _ in range(2)]
+    for node in nodes:
+        node.progress_s = 0.1  # A gateway has no leader after 1.2 s of silence, which a late turn must not cause.
     async with AsyncExitStack() as stack:
         for port in servers:
             await stack.enter_async_context(_server(port))

@@ -83,12 +83,15 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             await assert_failed_over(suite, fleet, fleet.primary)
             recovery = await ended_recovery(suite, fleet.primary)
 
-            await eventually(lambda: {"recovery dead_primary", "propose"} <= spans.names, within=20, message=suite.logs)
             trace = uuid.UUID(recovery.recovery_id).bytes
+            expected = {"recovery dead_primary", "suspicion", "probe", "decide", "promote", "publish", "propose"}
+
+            def is_traced() -> bool:
+                assert expected <= {span.name for span in spans.spans if span.trace_id == trace}
+                return True
+
+            await eventually(is_traced, within=20, message=suite.logs)
             of_recovery = [span for span in spans.spans if span.trace_id == trace]
-            assert {"recovery dead_primary", "suspicion", "probe", "decide", "promote", "publish", "propose"} <= {
-                span.name for span in of_recovery
-            }
             root = next(span for span in of_recovery if span.name == "recovery dead_primary")
             assert not root.parent_span_id
             promote = next(span for span in of_recovery if span.name == "promote")
@@ -117,8 +120,13 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             assert "Loss: none." in message["message"]
             assert f"https://primacy.example/{recovery.recovery_id}" in message["message"]
             assert fleet.credentials.management.password not in str(messages)
-            sent = [each for each in await suite.node(1).audit_records() if each.recovery_id == recovery.recovery_id]
-            assert [each.method.rpartition("/")[2] for each in sent] == ["Send"], "another leader would send it again"
+
+            async def audited_methods() -> list[str]:
+                records = await suite.node(1).audit_records()
+                return [each.method.rpartition("/")[2] for each in records if each.recovery_id == recovery.recovery_id]
+
+            sent = await eventually(audited_methods, within=20, message="another leader would send it again")
+            assert sent == ["Send"]
             whole = await scrape(suite.node(1).node.base_port + Service.GATEWAY.value)
             assert whole.count("primacy_gateway_metrics_up{") == whole.count("} 1\n") == len(served)
             assert "primacy_recovery_leader 1.0" in whole

@@ -14,7 +14,6 @@ from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
 from lab.nodes.outcome import assert_conditions
 from lab.replication import replicate
-from services.shared.registry.policy import Durability
 from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -99,7 +98,7 @@ async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab,
     fleet = await lab.deploy("p -> a b c", semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        await suite.set_policy(durability=Durability.STRICT)
+        await operator.run("policy set shop --durability strict --reason test")  # It returns once that is in force.
         assert "still replicates from" in await operator.run("server forget {c}", code=1)
         assert "is the primary" in await operator.run("server forget {p}", code=1)
 

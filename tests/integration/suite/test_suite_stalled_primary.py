@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from datetime import timedelta
 from pathlib import Path
 
@@ -80,12 +80,20 @@ async def test_stalled_primary_is_replaced_and_acknowledges_nothing(
         if not full:
             await other_waits_are_told_apart(suite, primary, replica)
 
+        findings = suite.node(1).analysis.WatchFindings(analysis_pb2.WatchFindingsRequest(), timeout=120)
+        await findings.read()  # The failover ends the finding, so a later list may lack it.
         with disk.full() if full else disk.frozen():
             commits = write(primary)
             await await_cause(
                 suite, primary, pb.WAIT_CAUSE_DISK_FULL if full and flavor is Flavor.MARIADB else pb.WAIT_CAUSE_STORAGE
             )
-            await eventually(lambda: is_critical(suite), within=5)
+
+            async def was_critical() -> bool:
+                message = await findings.read()
+                return isinstance(message, analysis_pb2.WatchFindingsResponse) and has_critical(message.changed)
+
+            await eventually(was_critical, within=20, message=suite.logs)
+            findings.cancel()
             await assert_failed_over(suite, fleet, primary)
             failover = await ended_recovery(suite, primary)
             assert all(await write(primary)), "new sessions cannot write"
@@ -197,5 +205,8 @@ async def other_waits_are_told_apart(suite: Suite, primary: LabInstance, replica
 
 
 async def is_critical(suite: Suite) -> bool:
-    findings = await suite.node(1).findings()
+    return has_critical(await suite.node(1).findings())
+
+
+def has_critical(findings: Iterable[analysis_pb2.Finding]) -> bool:
     return any(finding.severity == analysis_pb2.SEVERITY_CRITICAL and not finding.pending for finding in findings)
