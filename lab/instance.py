@@ -203,7 +203,7 @@ class LabInstance:
         return before
 
     async def start(self, *options: str, persisted: bool = False) -> None:
-        """Start it and wait until it responds; a no-op while it runs.
+        """Start it and wait until it responds; a no-op while it runs, unless it was killed.
 
         Args:
             options: Further server options for this life; they win over those of the deployment.
@@ -212,6 +212,8 @@ class LabInstance:
         Raises:
             ServerFailed: It ended, or did not respond in time.
         """
+        if self.running and self._life.is_killed:
+            await self.shutdown()
         if self.running:
             return
         deployed = server_options(

@@ -28,6 +28,8 @@ class ServerProcess:
         setpriv = shutil.which("setpriv")
         if setpriv is None:
             raise LabError("setpriv is missing (package util-linux)")
+        self.is_killed = False
+        """It was sent SIGKILL; it may need a moment to end."""
         own_group = () if group is None or os.geteuid() != 0 else ("--keep-groups", f"--regid={group}")
         with (directory / "output.log").open("ab") as output:
             # setpriv becomes the command, so the process id is the server's own. A hook of ours between fork and exec
@@ -64,6 +66,7 @@ class ServerProcess:
         before = time.monotonic_ns()
         if self.running:
             os.kill(self.pid, number)
+            self.is_killed |= number is signal.SIGKILL
             if number is signal.SIGSTOP:
                 os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         return before

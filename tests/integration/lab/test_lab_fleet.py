@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pymysql
 import pytest
+from pymysql.cursors import DictCursor
 
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
@@ -17,6 +18,11 @@ FLAVORS = [
 async def _ids(instance: LabInstance) -> list[int]:
     rows = await instance.query("SELECT id FROM app.writes ORDER BY id", account=instance.credentials.app)
     return [int(row["id"]) for row in rows]
+
+
+async def _connect_impatiently(instance: LabInstance) -> pymysql.Connection[DictCursor]:
+    """Return a connection that waits 0.3 s for an answer; a login that takes longer is repeated."""
+    return await eventually(lambda: instance.connect(timeout_s=0.3), within=20, retry_on=pymysql.err.OperationalError)
 
 
 async def _insert(instance: LabInstance, number: int) -> None:
@@ -67,7 +73,8 @@ async def test_tree_replicates_dies_and_comes_back(lab: Lab, flavor: Flavor) -> 
 async def test_vanished_server_is_silent_in_both_directions_until_it_reappears(lab: Lab, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> m(r)", flavor=flavor)
     primary, vanished = fleet["p"], fleet["m"]
-    with vanished.connect(timeout_s=0.2) as established:
+    await eventually(lambda: _dumps(primary), within=10)  # A replica shows as running before it asks for the log.
+    with await _connect_impatiently(vanished) as established:
         vanished.vanish()
         with pytest.raises(pymysql.err.OperationalError, match="timed out"):
             established.query("SELECT 1")
@@ -117,8 +124,8 @@ async def test_semi_sync_primary_waits_for_its_replica(lab: Lab, flavor: Flavor)
     assert await primary.status(f"Rpl_semi_sync_{word}_yes_tx") == "1"
 
     fleet["r"].stop()
-    with pytest.raises(pymysql.err.OperationalError, match="timed out"):
-        await primary.query("INSERT INTO app.writes (id) VALUES (2)", timeout_s=0.5)
+    with await _connect_impatiently(primary) as client, pytest.raises(pymysql.err.OperationalError, match="timed out"):
+        client.query("INSERT INTO app.writes (id) VALUES (2)")
     fleet["r"].resume()
     await _insert(primary, 3)
     assert await _ids(primary) == [1, 2, 3]

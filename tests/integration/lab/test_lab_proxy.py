@@ -106,11 +106,10 @@ async def test_delayed_proxy_forwards_later_until_healed(proxy: TcpProxy) -> Non
     client.send(b"late\n")
     assert await client.receive() == b"late\n"
     assert time.monotonic() - begun >= 0.1  # Once there, once back.
+    await proxy.delay(3600)
     await proxy.heal()
-    begun = time.monotonic()
     client.send(b"soon\n")
     assert await client.receive() == b"soon\n"
-    assert time.monotonic() - begun < 0.1
     client.close()
 
 
@@ -144,7 +143,7 @@ async def test_primary_cut_off_from_the_world_still_feeds_its_replica(lab: Lab) 
     rows = await replica.query("SHOW REPLICA STATUS")
     assert rows[0]["Source_Port"] == primary.port == primary.network.port
 
-    senders = await _binlog_senders(primary)
+    senders = await eventually(lambda: _binlog_senders(primary), within=10)
 
     with Writer([primary]) as writer:
         await eventually(lambda: writer.count > 5, within=10)

@@ -20,7 +20,7 @@ async def test_writer_moves_to_the_successor_of_a_killed_primary(lab: Lab) -> No
     fleet = await lab.deploy("p -> r1 r2")
     primary, successor = fleet["p"], fleet["r2"]
 
-    with Writer(tuple(fleet)) as writer:
+    with Writer(tuple(fleet), answer_timeout_s=10) as writer:
         await eventually(lambda: writer.count >= 50, within=20)
         assert writer.endpoint == primary.endpoint
         assert writer.outage(primary.endpoint) is None
@@ -55,6 +55,8 @@ async def test_acknowledged_write_that_the_successor_lacks_is_lost(lab: Lab) -> 
 
     with Writer(tuple(fleet)) as writer:
         await eventually(lambda: writer.count >= 5, within=20)
+        first = writer.acknowledged[0].id
+        await eventually(lambda: fleet["r"].query("SELECT 1 FROM app.writes WHERE id = %s", (first,)), within=20)
         await fleet["r"].execute("STOP REPLICA IO_THREAD")
         count = writer.count
         await eventually(lambda: writer.count >= count + 5, within=20)

@@ -123,6 +123,7 @@ async def test_lock_out_before_a_kill_is_sent_only_if_no_commit_waits(commit_cou
             waiting = "SELECT 1 FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi%' AND TIME >= 2"
             await eventually(partial(p.query, waiting), within=20)
 
+        world.limit(lock_out=timedelta(seconds=5))
         step = replace(lock_out_step(primary), kind=StepKind.KILL)
         answer = await world.executor.await_answer(primary, 7, lambda: (step, FakeLease(7).guard()))
 

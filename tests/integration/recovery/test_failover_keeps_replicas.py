@@ -85,6 +85,7 @@ async def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone(lab
     await eventually(lambda: has(clone, *range(20)), within=10)
     await clone.execute("FLUSH BINARY LOGS")
     node_state = await LabWorld.of(fleet)
+    node_state.limit(freeze=timedelta(seconds=4))  # For 20 commits on a slow disk.
 
     async def has_purged_all() -> bool:
         await clone.execute(f"PURGE BINARY LOGS TO '{(await clone.query('SHOW BINARY LOGS'))[-1]['Log_name']}'")

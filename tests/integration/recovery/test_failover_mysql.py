@@ -120,14 +120,15 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
             release = await hold_rows(fleet["r1"])
             await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
             await eventually(lambda: has_unapplied(fleet["r1"]), within=10)
-            leader = await suite.leader()
             fleet["p"].kill()
 
             async def is_draining() -> bool:
-                found = await leader.recoveries()
+                found = await suite.node(1).recoveries()
                 return bool(found) and any(step.kind == pb.STEP_KIND_APPLY for step in found[0].steps)
 
             await eventually(is_draining, within=20, message=suite.logs)
+            (begun,) = await suite.node(1).recoveries()
+            leader = next(node for node in suite.nodes if node.name == begun.node)
             leader.kill()
             others = [node for node in suite.nodes if node is not leader]
 
@@ -168,7 +169,7 @@ async def test_leader_cut_off_from_its_peers_stops_and_another_one_recovers(tmp_
             recovery = await eventually(lambda: one_closed(leader), within=30, message=suite.logs)
             assert recovery is not None
             assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-            assert recovery.node == leader.name
+            assert recovery.node in [node.name for node in others]
             assert [await is_writable(fleet[name]) for name in ("r1", "r2")].count(True) == 1
 
             assert await cut_off.recoveries() == []

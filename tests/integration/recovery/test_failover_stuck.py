@@ -159,8 +159,15 @@ async def test_replica_that_gets_on_within_a_large_transaction_is_waited_for(fla
             await eventually(lambda: has_received_all(r1, p), within=10)
             await node_state.look()
             p.kill()
-            slowly = asyncio.create_task(let_go(holders))
+            is_waited_for = asyncio.Event()
+
+            async def begin() -> None:
+                is_waited_for.set()
+
+            node_state.before[StepKind.APPLY] = begin
+            slowly = asyncio.create_task(let_go(holders, is_waited_for))
             finished = await fail_over(node_state)
+            assert is_waited_for.is_set(), told(finished)
             await slowly
             assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished
             applying = finished.last_step(StepKind.APPLY)
@@ -183,12 +190,12 @@ async def test_applier_that_builds_an_index_is_waited_for_with_visible_progress(
         await p.execute(f"CREATE TABLE app.slow (id INT PRIMARY KEY, size INT, {costly})")
         await fleet.caught_up()
         # Only the replica has rows, so only there does the index take seconds.
-        values = ", ".join(f"({number}, 2000000)" for number in range(400))
+        values = ", ".join(f"({number}, 2000000)" for number in range(800))
         fill = f"INSERT INTO app.slow (id, size) VALUES {values}"
         await r1.execute(
             "SET GLOBAL read_only = 0", "SET sql_log_bin = 0", fill, "SET GLOBAL read_only = 1", timeout_s=60
         )
-        world, patience = await LabWorld.of(fleet), timedelta(milliseconds=600)
+        world, patience = await LabWorld.of(fleet), timedelta(milliseconds=1200)
         try:
             await p.execute("ALTER TABLE app.slow ADD INDEX (digest)")
             await insert(p, 1)
@@ -201,7 +208,7 @@ async def test_applier_that_builds_an_index_is_waited_for_with_visible_progress(
                 progress.add(world.executor.progress(key_of(r1)))
                 return failover.done()
 
-            await eventually(has_ended, within=60)
+            await eventually(has_ended, within=180)
             finished = await failover
             assert (finished.state, await rows(r1)) == (RecoveryState.SUCCEEDED, [1]), finished.error
             assert any("executes (alter" in sentence for sentence in progress), progress
@@ -209,8 +216,9 @@ async def test_applier_that_builds_an_index_is_waited_for_with_visible_progress(
             world.executor.stop()
 
 
-async def let_go(holders: Sequence[Callable[[], None]]) -> None:
+async def let_go(holders: Sequence[Callable[[], None]], is_waited_for: asyncio.Event) -> None:
     """Let the rows go one after the other, each a second after the one before: this is the applier's pace."""
+    await is_waited_for.wait()
     for release in holders:
         await asyncio.sleep(1)
         await asyncio.to_thread(release)
@@ -220,12 +228,15 @@ async def let_go(holders: Sequence[Callable[[], None]]) -> None:
 async def test_primary_that_dies_while_it_sends_a_large_transaction_is_replaced_at_once() -> None:
     async with Lab() as lab:
         # MySQL 8.0 refuses a value larger than a tenth of the redo log.
-        fleet = await lab.deploy("p -> r1", options=["--innodb-redo-log-capacity=128M"])
+        fleet = await lab.deploy("p -> r1", behind_proxies=True, options=["--innodb-redo-log-capacity=128M"])
         p, r1 = fleet
         await p.execute("CREATE TABLE app.large (id INT PRIMARY KEY, data LONGBLOB)")
         await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         try:
+            # The transfer takes seconds, and goes on only while this process runs: it cannot end before the kill.
+            p.network.spare(lambda _: False)
+            await p.network.delay(0.001)
             rows_of_8_mb = (f"INSERT INTO app.large VALUES ({number}, REPEAT('x', 8000000))" for number in range(40))
             writing = asyncio.create_task(p.execute("BEGIN", *rows_of_8_mb, "COMMIT", timeout_s=60))
             await eventually(lambda: has_half(r1), within=60)

@@ -38,7 +38,7 @@ async def test_replicas_that_are_connecting_to_a_vanished_primary_are_frozen_and
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, version=version, semi_sync=semi_sync, options=[NET_TIMEOUT])
     node_state = await LabWorld.of(fleet)
-    node_state.limit(stopping=timedelta(seconds=3))
+    node_state.expect_silence(stopping=timedelta(seconds=3))
     p = fleet.primary
     try:
         await insert(p, 1)

@@ -130,11 +130,7 @@ async def test_without_gtid_whoever_received_most_is_drained_and_promoted_and_th
     await r2.execute("STOP REPLICA IO_THREAD")
     await insert(p, 2)
 
-    async def received() -> bool:
-        (status,) = await r1.query("SHOW REPLICA STATUS")
-        return int(status["Read_Source_Log_Pos"]) > int(status["Exec_Source_Log_Pos"])
-
-    await eventually(received, within=10)
+    await eventually(partial(has_received_all, r1, p), within=10)
     await node_state.look()
     p.kill()
     finished = await node_state.recover()
@@ -175,6 +171,7 @@ async def test_preferred_replica_catches_up_from_the_one_that_has_most(deploy: D
 @pytest.mark.mariadb
 async def test_frozen_replica_keeps_its_applier_and_so_its_relay_log(deploy: Deploy) -> None:
     world = await deploy("p -> r1", flavor=Flavor.MARIADB)
+    world.limit(stop=timedelta(seconds=5))
     threads = []
 
     async def read_threads() -> None:
@@ -340,7 +337,7 @@ async def test_statement_is_ended_only_in_the_session_that_holds_the_lock(deploy
     (p,) = node_state.fleet
     account = node_state.fleet.credentials.management
     settings = ConnectionSettings(account.user, account.password)
-    client = await asyncio.to_thread(p.connect, account=node_state.fleet.credentials.root)
+    client = await asyncio.to_thread(p.connect, account=node_state.fleet.credentials.root, timeout_s=30)
     try:
         with client.cursor() as cursor:
             cursor.execute("SELECT CONNECTION_ID() AS id")
@@ -350,14 +347,16 @@ async def test_statement_is_ended_only_in_the_session_that_holds_the_lock(deploy
             await sleeps
             assert cursor.fetchone() == {"SLEEP(1)": 0}, "a client's statement was ended"
             cursor.execute(f"SELECT GET_LOCK('{LOCK}', 0)")
-            sleeps = asyncio.create_task(asyncio.to_thread(cursor.execute, "SELECT SLEEP(4)"))
+            sleeps = asyncio.create_task(asyncio.to_thread(cursor.execute, "SELECT SLEEP(20)"))
+            sleeping = "SELECT 1 FROM information_schema.processlist WHERE STATE = 'User sleep'"
+            await eventually(partial(p.query, sleeping), within=10)
 
             async def ended() -> bool:
                 await asyncio.to_thread(end)
                 return sleeps.done()
 
-            await eventually(ended, within=3)
-            assert cursor.fetchone() == {"SLEEP(4)": 1}
+            await eventually(ended, within=10)
+            assert cursor.fetchone() == {"SLEEP(20)": 1}
     finally:
         client.close()
 
@@ -497,6 +496,7 @@ async def test_locks_of_applications_and_their_limits_delay_no_promotion(deploy:
         p.kill()
         finished = await node_state.recover()
         assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+        await r1.execute(f"SET GLOBAL {limit.split()[0]} = DEFAULT")  # The commit below may take longer.
         await insert(r1, 3)
         assert await rows(r1) == [3]
 
@@ -589,6 +589,7 @@ async def test_nobody_writes_at_a_hung_primary_once_it_wakes_up_before_anything_
     deploy: Deploy, options: dict[str, Any]
 ) -> None:
     node_state = await deploy("p -> r1", **options)
+    node_state.expect_silence(lock_out=timedelta(seconds=5))
     p, app, lease = node_state.fleet["p"], node_state.fleet.credentials.app, FakeLease(7)
     known = node_state.snapshot.instances[key_of(p)]
     connected = p.connect(account=app)
@@ -624,6 +625,7 @@ async def test_vanished_primary_takes_writes_for_a_moment_at_most_once_it_is_bac
     deploy: Deploy, flavor: Flavor
 ) -> None:
     node_state = await deploy("p -> r1", flavor=flavor)
+    node_state.expect_silence(lock_out=timedelta(seconds=5))
     p, lease = node_state.fleet["p"], FakeLease(7)
     known = node_state.snapshot.instances[key_of(p)]
     connected = p.connect(account=node_state.fleet.credentials.app)

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Sequence
 from contextlib import closing
+from datetime import timedelta
 from typing import Any
 
 import pymysql
@@ -15,6 +16,7 @@ from hypothesis import given, settings
 from lab import Flavor, Lab, LabInstance
 from services.recovery.core.steps.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
 from services.recovery.execute.mysql.adapter import MysqlSession
+from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import identifier, literal
@@ -27,7 +29,9 @@ pytestmark = [pytest.mark.mysql, pytest.mark.parametrize("flavor", list(Flavor),
 
 def _session(server: LabInstance) -> MysqlSession:
     root = server.credentials.root
-    return MysqlSession(key_of(server), ConnectionSettings(root.user, root.password))
+    return MysqlSession(
+        key_of(server), ConnectionSettings(root.user, root.password), retry=RetryPolicy(timedelta(seconds=20))
+    )
 
 
 async def _server(lab: Lab, flavor: Flavor) -> LabInstance:

@@ -108,6 +108,11 @@ async def _purged(node_state: ChangeWorld, replica: LabInstance, source: LabInst
     await eventually(lambda: has(source, 2), within=10)
     plan = await node_state.plan(ChangeKind.PURGE_BINARY_LOGS, source, oldest_log="binlog.000002")
     assert refused(plan) is ChangeRefusal.LOG_NEEDED, plan
+
+    async def have_left_the_first_log() -> bool:
+        return {(await status(reader))["Relay_Source_Log_File"] for reader in (source, r2)} == {"binlog.000002"}
+
+    await eventually(have_left_the_first_log, within=10)
     assert done(await node_state.change(ChangeKind.PURGE_BINARY_LOGS, p))
     logs = await p.query("SHOW BINARY LOGS")
     assert len(logs) == 1
@@ -295,7 +300,8 @@ async def _skipped(node_state: ChangeWorld, replica: LabInstance) -> None:
     await insert(node_state.fleet.primary, 1)
 
     async def stopped() -> bool:
-        return bool((await status(replica))["Last_SQL_Errno"] == 1062)
+        shown = await status(replica)
+        return (shown["Last_SQL_Errno"], shown["Replica_SQL_Running"]) == (1062, "No")
 
     await eventually(stopped, within=10)
     plan = await node_state.plan(ChangeKind.SKIP_TRANSACTION, replica)

@@ -40,6 +40,8 @@ from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.topologies import CLUSTER, cluster_of
 
 RECOVERY_ID = "0b8e4d3a-0000-4000-8000-00000000000a"
+_FENCE_TIMEOUT = timedelta(seconds=2)
+"""On a busy machine, a living primary may need longer for a login than the 100 ms that a failover gives it."""
 
 
 def key_of(instance: LabInstance) -> InstanceKey:
@@ -58,6 +60,7 @@ def executor_for(
     limits: StepLimits | None = None,
     credentials: Credentials | None = None,
     known: Callable[[], TopologySnapshot] = TopologySnapshot,
+    fence_timeout: timedelta = _FENCE_TIMEOUT,
 ) -> MysqlExecutor:
     """Return an executor with the lab's management account, and by default the lab's account to replicate with."""
     account = fleet.credentials.management
@@ -67,6 +70,7 @@ def executor_for(
     settings = ExecutorSettings(
         connection,
         limits or StepLimits(),
+        fence_timeout=fence_timeout,
         credentials=credentials,
         servers=known,
         export_dir=next(iter(fleet)).directory / "exports",
@@ -176,6 +180,12 @@ class LabWorld:
         """Let the executor have other limits from now on."""
         self.executor.stop()
         self.executor = executor_for(self.fleet, replace(PATIENT, **limits))
+
+    def expect_silence(self, **limits: timedelta) -> None:
+        """Like `limit`, for a primary that hangs or vanishes: its fence is given up as soon as in production."""
+        self.executor.stop()
+        fence_timeout = ExecutorSettings(ConnectionSettings("", "")).fence_timeout
+        self.executor = executor_for(self.fleet, replace(PATIENT, **limits), fence_timeout=fence_timeout)
 
     async def reach(self, instance: LabInstance, host: str) -> None:
         """Let discovery have found that a server is reached under another name, too."""
