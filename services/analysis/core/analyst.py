@@ -19,7 +19,7 @@ from services.analysis.core.changelog import Changelog
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.checks.outages import lost_among
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
-from services.analysis.core.evidence import STALE, WAIT, PeerVerdicts, witnesses_of
+from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.memory import Memory
@@ -49,6 +49,7 @@ from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, ObserverStanding
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import STALE_AFTER
 from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -230,7 +231,7 @@ class Analyst:
 
     def note_time(self, now: datetime, *, connected: bool) -> None:
         """Schedule a review of the clusters whose conditions change with time; `connected`: to discovery."""
-        stale = not connected or self.evidence_time is None or now - self.evidence_time > STALE
+        stale = not connected or self.evidence_time is None or now - self.evidence_time > STALE_AFTER
         self._reviewer.note_time(now, stale=stale)
 
     def everything(self) -> FindingChanges:

@@ -26,7 +26,7 @@ from services.shared.runtime.mapping import duration_to_proto
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import SuspicionCause
+from services.shared.topology.reading import STALE_AFTER, SuspicionCause
 
 
 def witnesses_of(
@@ -131,8 +131,6 @@ class ProbeRequests:
 WAIT: Final = timedelta(milliseconds=300)
 """How long after the start of a finding to wait for the verdicts of the other nodes. Each node probes independently,
 and its kernel reports a broken connection, so the same verdict arrives within milliseconds unless the node differs."""
-STALE: Final = timedelta(seconds=15)
-"""If the newest evidence of a node is older than this (three poll periods), its verdicts do not count."""
 SETTLED: Final = timedelta(seconds=2)
 """Verdicts must differ for this long to count as a disagreement; before, a node may only be late."""
 
@@ -183,7 +181,7 @@ class PeerVerdicts:
             known.verdicts.pop(key, None)
         for verdict in changes.changed:
             known.verdicts[verdict.instance] = (verdict.kind, now - verdict.held)
-        heard = staleness is not None and staleness <= STALE
+        heard = staleness is not None and staleness <= STALE_AFTER
         if heard is not known.heard:
             known.heard = heard
             touched |= known.verdicts.keys()

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.evidence import STALE, PeerVerdicts
+from services.analysis.core.evidence import PeerVerdicts
 from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.model import (
     AnalysisLimits,
@@ -19,6 +19,7 @@ from services.analysis.core.model import (
     VerdictChanges,
 )
 from services.shared.registry.observers import ObserverStanding
+from services.shared.topology.reading import STALE_AFTER
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
 
 K = FindingKind
@@ -91,7 +92,7 @@ def test_a_node_agrees_when_the_same_recovery_is_meant(
     assert standings(finding(analyst.take(DIES, at(2))))["node2"] is standing
 
 
-@pytest.mark.parametrize("staleness", [None, STALE + timedelta(seconds=1)])
+@pytest.mark.parametrize("staleness", [None, STALE_AFTER + timedelta(seconds=1)])
 def test_a_node_without_fresh_evidence_says_nothing(analyst: Analyst, staleness: timedelta | None) -> None:
     analyst.take_peer_message(N2, word(K.NO_PROBLEM, staleness=staleness), at(1.5), first=True)
     assert standings(finding(analyst.take(DIES, at(2))))["node2"] is S.SILENT
