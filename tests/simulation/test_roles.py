@@ -366,10 +366,8 @@ async def adoption_calls_the_hooks_of_a_failover(fleet: Fleet) -> None:
     assert not fleet.checker.open_recoveries
 
 
-@case(READ_ONLY, Row.FENCE_LIFTED, Row.STRANDED)
-async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> None:
-    cluster = fleet.clusters[0]
-    p, *replicas = cluster.members
+async def _let_primary_return_diverged(fleet: Fleet) -> None:
+    p = fleet.clusters[0].members[0]
     fleet.write_directly(p)
     with fleet.world.cut((p.host, "r1.dc2")), fleet.world.cut((p.host, "r2.dc3")):
         await asyncio.sleep(1.5)
@@ -377,6 +375,28 @@ async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> N
     await inject(fleet, Action.KILL, p, 4)
     await wait(fleet, 6)
     assert roles(fleet)["p"] == "diverged"
+
+
+@case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.FENCE_ENDED, node_count=1)
+async def diverged_server_is_fenced_once_after_a_restart(fleet: Fleet) -> None:
+    p = fleet.clusters[0].members[0]
+    await _let_primary_return_diverged(fleet)
+    fence_count = len(recoveries(fleet, RecoveryKind.FORMER_PRIMARY))
+
+    await inject(fleet, Action.KILL, p, 1)
+    await wait(fleet, 6)
+    assert p.variables.tx_read_only
+
+    p.variables.tx_read_only = False  # For a repair by hand.
+    await wait(fleet, 6)
+    assert len(recoveries(fleet, RecoveryKind.FORMER_PRIMARY)) == fence_count + 1
+
+
+@case(READ_ONLY, Row.FENCE_LIFTED, Row.STRANDED)
+async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> None:
+    cluster = fleet.clusters[0]
+    p, *replicas = cluster.members
+    await _let_primary_return_diverged(fleet)
     set_read_only(p, "OFF")
     await wait(fleet, 6)
     assert p.variables.read_only

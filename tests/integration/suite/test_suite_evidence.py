@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -47,7 +48,7 @@ async def finding_of(node: SuiteNode, server: LabInstance, kind: int) -> analysi
 
 
 @pytest.mark.mariadb
-async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite_read_only(
+async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_account_writes(
     lab: Lab, tmp_path: Path
 ) -> None:
     fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
@@ -65,22 +66,27 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
         await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         await p.start("--read-only=ON")
         await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+
+        async def have_succeeded(count: int) -> bool:
+            states = [record.state for record in await node.recoveries()]
+            return states.count(recovery_pb2.Recovery.STATE_SUCCEEDED) == count
+
         await p.shutdown()  # The fence ends with the process; the server keeps the role `fenced`.
         await p.start("--read-only=ON")
+        await eventually(partial(have_succeeded, 3), within=30, message=suite.logs)
+        assert not (await probe(node, p)).admits_writes
+
+        await p.execute("SET GLOBAL tx_read_only = OFF")  # For a repair by hand.
         before = await probe(node, p)
         await p.execute("FLUSH PRIVILEGES", "FLUSH TABLES")
         after = await probe(node, p)
         assert after.executed_gtid_set != before.executed_gtid_set
         assert not after.takes_writes
-        assert len(await node.recoveries()) == 2
-
-        async def is_fenced_again() -> bool:
-            states = [record.state for record in await node.recoveries()]
-            return states.count(recovery_pb2.Recovery.STATE_SUCCEEDED) == 3
+        assert len(await node.recoveries()) == 3
 
         await p.execute("INSERT INTO app.writes (id) VALUES (0)")
         with writers(p, pairs=1, pause_s=0.02):
-            await eventually(is_fenced_again, within=30, message=suite.logs)
+            await eventually(partial(have_succeeded, 4), within=30, message=suite.logs)
             assert not (await probe(node, p)).takes_writes
         with p.connect() as connection, pytest.raises(pymysql.err.OperationalError, match="READ ONLY"):
             connection.cursor().execute("INSERT INTO app.writes (id) VALUES (-1)")

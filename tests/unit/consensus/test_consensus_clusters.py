@@ -152,13 +152,14 @@ def test_origin_of_a_claim_lasts_as_long_as_the_claim() -> None:
 
 
 def test_errant_transactions_are_known_only_until_a_member_replicates_or_leads_again() -> None:
-    known = {"acknowledged": b"bound", "errant": b"classes"}
+    known = {"acknowledged": b"bound", "errant": b"classes", "fenced_process": 5}
     group = Group(*(member(name, Role.DIVERGED, **known) for name in "abc"))
     group.update(member("a", Role.REPLICA, **known))
     group.publish("b", member("b", Role.PRIMARY, **known))
 
     members = group.machine.clusters.get("c1").members
     assert [server.server_uuid for server in members if server.acknowledged or server.errant] == ["c"]
+    assert [server.server_uuid for server in members if server.fenced_process] == ["c"]
 
 
 def test_notes_of_a_recovery_take_effect_with_its_writes_and_only_once() -> None:

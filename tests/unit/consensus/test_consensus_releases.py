@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "ac34603c203220d8da6d82134f631e6b"
+DIGEST = "e46ff20bee985df8ec095610fca4e9a4"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

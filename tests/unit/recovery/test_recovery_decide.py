@@ -72,6 +72,7 @@ DETACHED = replica("a", channels=())
 BY_HAND = replace(DETACHED, read_only=False, super_read_only=False)
 AHEAD = f"{gtids(100)},{A.server_uuid}:1-5"
 BRANCHED = replace(DETACHED, executed_gtid_set=AHEAD)
+UNBOUND = replace(BRANCHED, super_read_only=False, **RESTARTED)
 NO_GTIDS: dict[str, Any] = {"gtid_mode": "OFF", "executed_gtid_set": ""}
 BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
 FENCE = RecoveryKind.FORMER_PRIMARY
@@ -819,6 +820,9 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, replica("a", 101, io_errno=1236)), {"record": recorded(a={"unverified": True})},
         Row.RETURN_REFUSED, {"a": Role.DIVERGED},
     ),
+    "restarts with only read_only after its fence": (
+        (UP, UNBOUND), {"record": recorded(Role.DIVERGED, a={"fenced_process": PROCESS})}, Row.FENCE_ENDED, FENCE,
+    ),
     "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip
 
@@ -830,6 +834,26 @@ def test_row_leads_to_a_procedure_or_to_notes(
     decision = decided(*servers, **more)
     assert row in decision.rows
     assert (decision.procedure.kind if decision.procedure else roles(decision)) == expected
+
+
+@pytest.mark.parametrize(
+    ("server", "fenced_process"),
+    [
+        pytest.param(UNBOUND, UNBOUND.process, id="lifted by hand"),
+        pytest.param(UNBOUND, 0, id="never fenced"),
+        pytest.param(replace(UNBOUND, super_read_only=True), PROCESS, id="starts with super_read_only"),
+    ],
+)
+def test_fence_is_repeated_only_if_a_restart_has_ended_it(server: Instance, fenced_process: int) -> None:
+    assert not decided(UP, server, record=recorded(Role.DIVERGED, a={"fenced_process": fenced_process})).procedure
+
+
+@pytest.mark.parametrize(("rejoining", "fences"), [(A, []), (B, [A.key])], ids=["its own", "another"])
+def test_fence_is_repeated_beside_a_rejoin_of_another_server(rejoining: Instance, fences: list[InstanceKey]) -> None:
+    node = node_with(UP, UNBOUND, record=recorded(Role.FENCED, a={"fenced_process": PROCESS}))
+    running = Recovery("r", RecoveryKind.REJOIN, CLUSTER, rejoining.key, successor=P)
+    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
+    assert node.app.decisions.decision_for(CLUSTER).fences == fences
 
 
 def test_promotion_is_undone_without_a_comparison_and_not_while_its_recovery_runs() -> None:

@@ -259,7 +259,7 @@ class ClusterRecords:
         ordered = sorted(members.values(), key=lambda member: (member.endpoint, member.server_uuid))
         return replace(
             record,
-            members=tuple(map(_without_outdated_errant, ordered)),
+            members=tuple(map(_without_outdated_fence, ordered)),
             forgotten=tuple(server for server in record.forgotten if server.server_uuid not in members),
         )
 
@@ -304,12 +304,12 @@ def _with_lasting_facts(note: ClusterMember, stored: ClusterMember) -> ClusterMe
     return replace(note, subcluster=note.subcluster or stored.subcluster, claimed_by_recovery=by_recovery)
 
 
-def _without_outdated_errant(member: ClusterMember) -> ClusterMember:
-    """What is known of a former primary's transactions does not describe those that it gets in a later role."""
-    is_outdated = member.role in (Role.PRIMARY, Role.REPLICA) and (
-        member.acknowledged or member.errant or member.rewound
-    )
-    return replace(member, acknowledged=b"", errant=b"", rewound="", rewind_id="") if is_outdated else member
+def _without_outdated_fence(member: ClusterMember) -> ClusterMember:
+    """What is known of a former primary's fence and transactions does not describe it in a later role."""
+    has_facts = member.acknowledged or member.errant or member.rewound or member.fenced_process
+    if not has_facts or member.role not in (Role.PRIMARY, Role.REPLICA):
+        return member
+    return replace(member, acknowledged=b"", errant=b"", rewound="", rewind_id="", fenced_process=0)
 
 
 def _without_back_off(member: ClusterMember) -> ClusterMember:

@@ -227,6 +227,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     filtered_until: str = ""
     unverified: bool = False
     unverified_after: str = ""
+    fenced_process: int = 0
 
 
 class Pause(Struct, frozen=True, array_like=True):

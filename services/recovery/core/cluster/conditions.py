@@ -22,6 +22,7 @@ from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.mysql.extra_transactions import Same, Unknown, compare
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
+from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import REPLACED, Role
 
 # Any member.
@@ -35,6 +36,18 @@ def takes_writes(member: Member, _: DecisionInput) -> bool:
 def admits_writes(member: Member, _: DecisionInput) -> bool:
     """It takes writes, or has only `read_only`, which exempts privileged accounts."""
     return member.reading is not None and member.reading.admits_writes
+
+
+def has_lost_fence(member: Member, _: DecisionInput) -> bool:
+    """It has restarted since its last fence, and privileged accounts can write there."""
+    reading = member.reading
+    assert reading is not None
+    return reading.admits_writes and match_process(reading, member.record.fenced_process) is ProcessMatch.OTHER
+
+
+def has_no_procedure(member: Member, known: DecisionInput) -> bool:
+    """No procedure for it is open: a rejoin or a rebuild lifts the fence of its server on purpose."""
+    return known.open is None or known.open.failed != member.key
 
 
 def repairs_wait(_: Member, known: DecisionInput) -> bool:

@@ -130,6 +130,7 @@ WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.DEPOSED, DEPOSED, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.UNFENCED, DEPOSED, RESPONDS, [it.admits_writes, it.repairs_wait], do.fence),
     Rule(Row.FENCE_LIFTED, FENCED + UNUSABLE, RESPONDS, [it.takes_writes], do.fence),
+    Rule(Row.FENCE_ENDED, FENCED + DIVERGED, RESPONDS, [it.has_lost_fence, it.has_no_procedure], do.fence),
     Rule(Row.STARTED_WRITABLE, REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
     Rule(Row.PROMOTION_UNDONE, CLAIMED, SAME, [it.takes_writes, it.was_left_in_doubt, it.is_overtaken], do.undo),

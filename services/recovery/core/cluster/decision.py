@@ -73,6 +73,7 @@ class Row(enum.Enum):
     DEPOSED = enum.auto()
     UNFENCED = enum.auto()
     FENCE_LIFTED = enum.auto()
+    FENCE_ENDED = enum.auto()
     STARTED_WRITABLE = enum.auto()
     FENCE_BYPASSED = enum.auto()
     PROMOTION_UNDONE = enum.auto()

@@ -25,6 +25,7 @@ _REASONS: Final = {
     Row.DEPOSED: "it takes writes, but has the role `{role}`",
     Row.UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
     Row.FENCE_LIFTED: "it takes writes, but has the role `{role}`",
+    Row.FENCE_ENDED: "a restart has ended its fence, and it has the role `{role}`",
     Row.STARTED_WRITABLE: "it is a replica, and has started writable",
     Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
     Row.NOT_COMPARED: "it has the role `{role}`",

@@ -234,7 +234,9 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
     ):
         rewound = "" if run.is_done(StepKind.CHECK_ROWS) else subject.rewound
-        yield replace(subject, role=_role_after_fence(subject.role, run), rewound=rewound)
+        yield replace(
+            subject, role=_role_after_fence(subject.role, run), rewound=rewound, fenced_process=server.process
+        )
 
 
 def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:

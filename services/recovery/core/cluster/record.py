@@ -65,6 +65,7 @@ class MemberRecord:
         filtered_until: What it had received when it was first read without filters in its path; empty = not known.
         unverified: It was silent when the primary continued after a restart, and may have what that one has lost.
         unverified_after: Until it responds again, the GTID set with which that primary had started; empty = not known.
+        fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
     """
 
     server_uuid: str
@@ -92,6 +93,7 @@ class MemberRecord:
     filtered_until: str = ""
     unverified: bool = False
     unverified_after: str = ""
+    fenced_process: int = 0
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
