@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import zlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +25,12 @@ _FOREIGN: Final = (
     "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND engine <> 'InnoDB'"
 )
 _SIZE: Final = "SELECT sum(data_length + index_length) FROM information_schema.tables WHERE table_schema = DATABASE()"
+_MIGRATION_TIMEOUT_S: Final = 300
+
+
+def lock_name(schema: str, member_id: int) -> str:
+    """Return the name of a store's lock. Such names apply to the whole server, and have at most 64 characters."""
+    return f"primacy-store-{zlib.crc32(schema.lower().encode()):08x}-{member_id}"
 
 
 class MySqlBackend(Backend):
@@ -37,7 +45,7 @@ class MySqlBackend(Backend):
         # Positional parameters, as the prepared statements use them.
         self.engine_options = {"connect_args": timeouts, "isolation_level": "READ COMMITTED", "paramstyle": "format"}
         self.acknowledged_path = Path(f"consensus-{member_id}.acknowledged").absolute()
-        self._lock_name = f"primacy-store-{member_id}"
+        self._lock_name = lock_name(url.database or "", member_id)
         self._where = f"{url.host}:{url.port or 3306}/{url.database}"
         self._session = 0
 
@@ -77,6 +85,15 @@ class MySqlBackend(Backend):
         if foreign:
             raise StoreRefused(f"{self._where}: tables that do not use InnoDB: {', '.join(sorted(foreign))}")
         return ""
+
+    @contextlib.contextmanager
+    def migrating(self, raw: Any) -> Iterator[None]:
+        """Wait longer for answers. A new connection would lose the lock, and PyMySQL has no public setter."""
+        usual_s, raw._read_timeout = raw._read_timeout, _MIGRATION_TIMEOUT_S
+        try:
+            yield
+        finally:
+            raw._read_timeout = usual_s
 
     def size(self, raw: Any) -> int:
         """Return the size of the schema's tables according to the server's statistics, which may be outdated."""

@@ -38,6 +38,10 @@ class Backend(ABC):
     def check(self, raw: Any) -> str:
         """Check the database for damage; empty = none was found."""
 
+    def migrating(self, raw: Any) -> contextlib.AbstractContextManager[None]:
+        """Return a context in which statements may take as long as changes of the schema do."""
+        return contextlib.nullcontext()
+
     def begin_service(self) -> None:  # noqa: B027  Optional.
         """Create the auxiliary files of a store in use."""
 

@@ -45,7 +45,7 @@ class StoreOptions:
         bootstrap: First configuration of an empty store; `NO_MEMBERS` = the member joins a group.
         allow_volatile: Accept a file system that is not durable.
         acknowledged_file: Path of the file that records acknowledgements; None = next to the database.
-        timeout_s: Longest wait for a database server, seconds.
+        timeout_s: Longest wait for a database server, seconds. The default suits tools; a member needs a shorter one.
         ballast: Bytes to keep in reserve for a full disk; 0 = none.
         room: Free bytes that are needed to continue after the disk was full.
         statistics: Receives the measurements of the store; None = not needed.
@@ -54,7 +54,7 @@ class StoreOptions:
     bootstrap: Configuration = NO_MEMBERS
     allow_volatile: bool = False
     acknowledged_file: Path | None = None
-    timeout_s: float = 1.0
+    timeout_s: float = 30.0
     ballast: int = 0
     room: int = 0
     statistics: StoreStatistics | None = None
@@ -77,7 +77,8 @@ def open_store(url: str, identity: StoreIdentity, options: StoreOptions = StoreO
     database = Database(backend)
     try:
         statements = Statements(database.dialect)
-        prepare_schema(database, statements, identity, options.bootstrap)
+        with backend.migrating(database.raw):
+            prepare_schema(database, statements, identity, options.bootstrap)
     except BaseException:
         database.close()
         raise

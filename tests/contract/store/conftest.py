@@ -19,6 +19,7 @@ from services.consensus.core.state.machine import Mark
 from services.consensus.core.state.rows import SHAPES, STEPS
 from services.consensus.ports import StoredState
 from services.consensus.store import migrations
+from services.consensus.store.backend_mysql import lock_name
 from services.consensus.store.loading import StoreIdentity
 from services.consensus.store.store import SqlStore, StoreOptions, open_store
 from services.consensus.store.tables import metadata
@@ -33,7 +34,7 @@ LEASE: Final = ("recovery", 1, "s1", 7, 2, 1)
 STEP: Final = ("r1", 1, *(2, 7, None, b"\x00\xff", 5, 6, 9, "db1:3306")[: len(SHAPES[STEPS].values)])
 """A row of `state_step`."""
 _PATIENCE_S: Final = 30
-"""Longest wait for a server; a busy one takes longer than the default of a second to create a table."""
+"""Longest wait for a server."""
 
 
 def noop(index: int, term: int = 1) -> Entry:
@@ -72,7 +73,7 @@ class Database:
     def options(self) -> StoreOptions:
         """How it is opened unless a test says otherwise: as that of a listed member."""
         file = self.directory / "acknowledged"
-        return StoreOptions(bootstrap=GROUP, allow_volatile=True, acknowledged_file=file, timeout_s=_PATIENCE_S)
+        return StoreOptions(bootstrap=GROUP, allow_volatile=True, acknowledged_file=file)
 
     def open(self, identity: StoreIdentity = IDENTITY, **options: Any) -> SqlStore:
         """Open it as a member's store; it is closed with the test."""
@@ -85,7 +86,7 @@ class Database:
         """Unless a store is open, wait for the server to drop its lock, which it does a moment after `close`."""
         if self.server is None or not all(store._database._connection.closed for store in self._open):
             return
-        lock = f"primacy-store-{IDENTITY.member_id}"
+        lock = lock_name(sa.make_url(self.url).database or "", IDENTITY.member_id)
         with self.server.connect(timeout_s=_PATIENCE_S) as connection, connection.cursor() as cursor:
             cursor.execute("DO GET_LOCK(%s, %s)", (lock, _PATIENCE_S))
             cursor.execute("DO RELEASE_LOCK(%s)", (lock,))

@@ -97,6 +97,13 @@ def test_table_in_another_engine_is_refused(schema: Database) -> None:
         schema.load()
 
 
+def test_members_of_two_groups_share_a_server(schema: Database, tmp_path: Path) -> None:
+    assert schema.server is not None
+    other = make_schema(schema.server, tmp_path)
+    schema.open()
+    other.open().close()
+
+
 async def test_server_is_named_so_that_it_can_be_told_from_those_the_suite_manages(
     schema: Database, tmp_path: Path
 ) -> None:
