@@ -10,6 +10,7 @@ gRPC reads the certificate files of a client only once: a channel with TLS is re
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -71,6 +72,18 @@ class TlsSettings(Protocol):
     @property
     def tls_files(self) -> tuple[Path, Path, Path]:
         """The files of the authorities, of the key and of the certificate."""
+
+
+def read_tls_files(settings: TlsSettings) -> list[bytes]:
+    """Return the contents of `tls_files`.
+
+    Raises:
+        OSError: A file cannot be read, or is empty while it is overwritten. gRPC aborts the process on an empty key.
+    """
+    contents = [file.read_bytes() for file in settings.tls_files]
+    if b"" in contents:
+        raise OSError(errno.ENODATA, "the file is empty", str(settings.tls_files[contents.index(b"")]))
+    return contents
 
 
 class _Channels(grpc.aio.Channel):
@@ -194,13 +207,12 @@ def open_channel(
     shown = (_UnaryToken(token), _StreamToken(token)) if token else ()
     if settings is None or not settings.tls_enabled:
         return grpc.aio.insecure_channel(endpoint, options=options, interceptors=shown)
-    files = settings.tls_files
 
     def open_one() -> grpc.aio.Channel:
-        credentials = grpc.ssl_channel_credentials(*(file.read_bytes() for file in files))
+        credentials = grpc.ssl_channel_credentials(*read_tls_files(settings))
         return grpc.aio.secure_channel(endpoint, credentials, options=options, interceptors=shown)
 
-    return RenewingChannel(files, open_one)
+    return RenewingChannel(settings.tls_files, open_one)
 
 
 def open_wide_channel(endpoint: str, settings: TlsSettings) -> grpc.aio.Channel:
@@ -212,7 +224,7 @@ def open_blocking_channel(endpoint: str, settings: TlsSettings) -> grpc.Channel:
     """Open a channel whose calls block, for a thread without an event loop; may raise `OSError` for a TLS file."""
     if not settings.tls_enabled:
         return grpc.insecure_channel(endpoint, options=_OPTIONS)
-    credentials = grpc.ssl_channel_credentials(*(file.read_bytes() for file in settings.tls_files))
+    credentials = grpc.ssl_channel_credentials(*read_tls_files(settings))
     return grpc.secure_channel(endpoint, credentials, options=_OPTIONS)
 
 

@@ -26,7 +26,7 @@ from services.shared.runtime.authorization import (
 from services.shared.runtime.call_limits import Arrivals, CallLimits, TooManyCalls
 from services.shared.runtime.contract import public_method_descriptors
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.grpc_client import SERVER_PINGS
+from services.shared.runtime.grpc_client import SERVER_PINGS, read_tls_files
 from services.shared.runtime.identification import Identification
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
 from services.shared.runtime.process import await_free
@@ -321,19 +321,16 @@ class GrpcServer:
 def server_credentials(settings: ServiceSettings) -> grpc.ServerCredentials:
     """Return credentials that require a certificate of our authority; follow changed files. May raise `OSError`."""
 
-    def read() -> tuple[bytes, ...]:
-        return tuple(file.read_bytes() for file in settings.tls_files)
-
     def configuration(authorities: bytes, key: bytes, certificate: bytes) -> grpc.ServerCertificateConfiguration:
         return grpc.ssl_server_certificate_configuration([(key, certificate)], root_certificates=authorities)
 
-    present = read()
+    present = read_tls_files(settings)
 
     def changed() -> grpc.ServerCertificateConfiguration | None:
         """Return the configuration for new connections, None = unchanged; called for each of them in a gRPC thread."""
         nonlocal present
         try:
-            latest = read()
+            latest = read_tls_files(settings)
         except OSError as error:
             log.error("tls.unusable", extra={"file": str(error.filename), "problem": error.strerror})
             return None

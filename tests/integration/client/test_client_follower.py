@@ -171,3 +171,6 @@ def test_invalid_arguments_are_refused(tmp_path: Path) -> None:
         PrimaryFollower("shop", "127.0.0.1:1")
     with pytest.raises(FileNotFoundError):
         PrimaryFollower("shop", ["127.0.0.1:1"], tls=Tls(tmp_path / "ca", tmp_path / "cert", tmp_path / "key"))
+    (empty := tmp_path / "empty").touch()
+    with pytest.raises(OSError, match="the file is empty"):
+        PrimaryFollower("shop", ["127.0.0.1:1"], tls=Tls(empty, empty, empty))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
+import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from lab.proxy import TcpProxy
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 
@@ -23,3 +25,12 @@ async def test_first_call_reaches_a_service_on_another_continent() -> None:
             answer = await stub.Check(health_pb2.HealthCheckRequest(), timeout=10)
     await server.grpc.stop(None)
     assert answer.status == health_pb2.HealthCheckResponse.NOT_SERVING
+
+
+def test_empty_key_file_is_an_error_and_not_an_abort(tmp_path: Path) -> None:
+    (pem := tmp_path / "pem").write_text("any")
+    (key := tmp_path / "key").touch()
+    settings = ServiceSettings(tls_ca_file=pem, tls_cert_file=pem, tls_key_file=key)
+    with pytest.raises(OSError, match="the file is empty") as refused:
+        open_blocking_channel("127.0.0.1:1", settings)
+    assert refused.value.filename == str(key)

@@ -7,6 +7,7 @@ A node that is frozen, cut off or dead therefore delays nothing. `primacy.client
 from __future__ import annotations
 
 import contextlib
+import errno
 import ipaddress
 import logging
 import os
@@ -45,9 +46,14 @@ class Tls:
 
     def credentials(self) -> grpc.ChannelCredentials:
         """Return the credentials for a channel, or raise `OSError`."""
-        return grpc.ssl_channel_credentials(
-            *(Path(file).read_bytes() for file in (self.ca_file, self.key_file, self.cert_file))
-        )
+        return grpc.ssl_channel_credentials(*map(_read_pem, (self.ca_file, self.key_file, self.cert_file)))
+
+
+def _read_pem(file: str | Path) -> bytes:
+    # A file is empty while it is overwritten, and gRPC aborts the process on an empty key.
+    if content := Path(file).read_bytes():
+        return content
+    raise OSError(errno.ENODATA, "the file is empty", str(file))
 
 
 class PrimaryFollower:
@@ -73,7 +79,7 @@ class PrimaryFollower:
 
         Raises:
             ValueError: There is no node, or the token would be sent over a network in plain text.
-            OSError: A file of `tls` cannot be read.
+            OSError: A file of `tls` cannot be read, or is empty.
         """
         if isinstance(nodes, str) or not nodes:
             raise ValueError('nodes must be a list such as ["node1:14054", "node2:14054", "node3:14054"]')
