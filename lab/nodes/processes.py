@@ -7,12 +7,13 @@ from pathlib import Path
 
 def children_of(pid: int, named: str) -> list[int]:
     """Return the running children of a process whose command line contains a text."""
-    listed = (file.read_text(encoding="ascii").split() for file in Path(f"/proc/{pid}/task").glob("*/children"))
-    return [int(child) for children in listed for child in children if named in _command(int(child))]
+    listed = (_text(thread / "children").split() for thread in Path(f"/proc/{pid}/task").glob("*"))
+    return [int(child) for children in listed for child in children if named in _text(Path(f"/proc/{child}/cmdline"))]
 
 
-def _command(pid: int) -> str:
+def _text(file: Path) -> str:
+    """Return a file of a process or thread; empty if that has ended."""
     try:
-        return Path(f"/proc/{pid}/cmdline").read_text(encoding="utf-8")
+        return file.read_text(encoding="utf-8")
     except OSError:
         return ""

@@ -13,6 +13,7 @@ import pytest_asyncio
 
 from lab import Lab
 from lab.eventually import eventually
+from lab.nodes.consensus_group import STEADY
 from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.nodes import Service
 from tests.contract.tools import BufCurl, Grpcurl, Tool, find_grpcurl
@@ -58,7 +59,8 @@ class Staging:
 async def staging(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Staging]:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
-        async with Suite(fleet, tmp_path_factory.mktemp("staging")) as suite:
+        settings = {f"PRIMACY_CONSENSUS_{name.upper()}": value for name, value in STEADY.items()}
+        async with Suite(fleet, tmp_path_factory.mktemp("staging"), settings=settings) as suite:
             await suite.settled(fleet)
             for node in suite.nodes:
                 await eventually(partial(_healthy, node), within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from lab.nodes.consensus_group import consensus_group
+from lab.nodes.consensus_group import STEADY, consensus_group
 from tests.contract.tools import ROOT, run
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]
@@ -130,7 +130,7 @@ async def met(python: Path, tmp_path_factory: pytest.TempPathFactory) -> Met:
     directory = tmp_path_factory.mktemp("client")
     script = directory / "client.py"
     script.write_text(CLIENT, encoding="utf-8")
-    async with consensus_group(directory, size=2) as group:
+    async with consensus_group(directory, size=2, extra=STEADY) as group:
         leader = await group.start()
         (follower,) = group.others(leader)
         code, out, err = await run(str(python), "-I", str(script), leader.api_endpoint, follower.api_endpoint)

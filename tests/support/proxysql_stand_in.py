@@ -46,7 +46,7 @@ class ProxysqlStandIn:
     _tables: sqlite3.Connection = field(
         default_factory=lambda: sqlite3.connect(":memory:", check_same_thread=False, isolation_level=None)
     )
-    _lock: threading.Lock = field(default_factory=threading.Lock)
+    _lock: threading.RLock = field(default_factory=threading.RLock)
 
     def __post_init__(self) -> None:
         for table in ("mysql_servers", "runtime_mysql_servers", "disk_mysql_servers"):
@@ -79,14 +79,14 @@ class ProxysqlStandIn:
 
     def listed(self, table: str) -> list[tuple[int, str, int, str]]:
         """Return hostgroup, host, port and state of each server in a table."""
-        return self._tables.execute(
-            f"SELECT hostgroup_id, hostname, port, status FROM {table} ORDER BY hostgroup_id, hostname, port"
-        ).fetchall()
+        with self._lock:
+            return self._tables.execute(
+                f"SELECT hostgroup_id, hostname, port, status FROM {table} ORDER BY hostgroup_id, hostname, port"
+            ).fetchall()
 
     def online(self, hostgroup: int) -> set[str]:
         """Return the servers of a hostgroup that get new work, as `host:port`."""
-        with self._lock:
-            rows = self.listed("runtime_mysql_servers")
+        rows = self.listed("runtime_mysql_servers")
         return {f"{host}:{port}" for number, host, port, status in rows if (number, status) == (hostgroup, "ONLINE")}
 
     def close(self) -> None:

@@ -126,6 +126,7 @@ async def discovery() -> AsyncIterator[FakeDiscovery]:
 
 @pytest.fixture
 async def analysis(discovery: FakeDiscovery, tmp_path: Path) -> AsyncIterator[Analysis]:
-    running = await Analysis.start(tmp_path, discovery.endpoint, DISCOVERY_SILENCE="1s")
+    # A new stream would begin with the snapshot, and lack the changes that the test has told of.
+    running = await Analysis.start(tmp_path, discovery.endpoint, DISCOVERY_SILENCE="1m")
     yield running
     await running.stop()

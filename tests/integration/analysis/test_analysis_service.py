@@ -57,9 +57,9 @@ async def until_serving(analysis: Analysis, *, serving: bool = True) -> None:
 
 
 async def listed(analysis: Analysis) -> list[str]:
-    """Return the names of the findings."""
+    """Return the names of the findings, without the notices that a review of their cluster adds within a second."""
     response = await analysis.stub.ListFindings(pb.ListFindingsRequest(view=pb.FINDING_VIEW_FULL))
-    return [finding.orchestrator_code for finding in response.findings]
+    return [finding.orchestrator_code for finding in response.findings if finding.orchestrator_code]
 
 
 async def test_a_delta_becomes_a_finding_for_watchers(analysis: Analysis, discovery: FakeDiscovery) -> None:
@@ -78,17 +78,18 @@ async def test_a_delta_becomes_a_finding_for_watchers(analysis: Analysis, discov
     assert [(finding.kind, finding.actionable) for finding in found[-1].changed] == [
         (pb.FINDING_KIND_DEAD_PRIMARY, True)
     ]
-    assert found[-1].revision == 1
+    assert found[-1].revision == first.revision + len(found)
     watch.cancel()
 
 
 async def _until_change(
     changes: AsyncIterator[pb.WatchFindingsResponse],
 ) -> AsyncIterator[pb.WatchFindingsResponse]:
-    """Yield messages up to the first that is not progress."""
+    """Yield the messages that are not progress, up to the first with a finding: others have conditions of clusters."""
     async for message in changes:
-        yield message
         if not message.progress:
+            yield message
+        if message.changed:
             return
 
 
@@ -108,11 +109,15 @@ async def test_a_lost_discovery_makes_nobody_dead(analysis: Analysis, discovery:
     assert await listed(analysis) == []
 
 
-async def test_a_silent_discovery_is_a_lost_one(analysis: Analysis, discovery: FakeDiscovery) -> None:
-    await until_serving(analysis)
-    discovery.silent = True
-    await until_serving(analysis, serving=False)
-    assert discovery.streams >= 1
+async def test_a_silent_discovery_is_a_lost_one(discovery: FakeDiscovery, tmp_path: Path) -> None:
+    analysis = await Analysis.start(tmp_path, discovery.endpoint, DISCOVERY_SILENCE="1s")
+    try:
+        await until_serving(analysis)
+        discovery.silent = True
+        await until_serving(analysis, serving=False)
+        assert discovery.streams >= 1
+    finally:
+        await analysis.stop()
 
 
 async def test_a_primary_only_we_cannot_reach_is_explained(analysis: Analysis, discovery: FakeDiscovery) -> None:
@@ -266,7 +271,9 @@ async def test_pages_of_findings(analysis: Analysis, discovery: FakeDiscovery) -
     token = ""
     while True:
         response = await analysis.stub.ListFindings(pb.ListFindingsRequest(page_size=2, page_token=token))
-        hosts += [key_from_proto(finding.instance).host for finding in response.findings]
+        assert len(response.findings) <= 2
+        found = (each for each in response.findings if each.kind == pb.FINDING_KIND_DEAD_PRIMARY_WITHOUT_REPLICAS)
+        hosts += [key_from_proto(finding.instance).host for finding in found]
         token = response.next_page_token
         if not token:
             break

@@ -284,7 +284,7 @@ async def test_failover_of_a_failed_server_waits_for_an_election_only_until_its_
     assert done.code == 4
     request_ids = [request.request_id for name, request in node.asked if name == "StartRecovery"]
     assert (len(request_ids) > 1, len(set(request_ids))) == (True, 1)
-    assert done.err.count("trying again") == 1
+    assert done.err.count("at the moment; trying again") == 1
 
 
 @pytest.mark.parametrize(

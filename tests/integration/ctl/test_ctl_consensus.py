@@ -10,47 +10,48 @@ import grpc
 
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
-from lab.nodes.consensus_group import Group, consensus_group
+from lab.nodes.consensus_group import STEADY, MemberProcess, consensus_group
 from services.ctl.commands.consensus import NewGroup, Store
 
 
-async def node_command(group: Group, *arguments: str) -> Done:
-    host, _, port = group.members[0].api_endpoint.rpartition(":")
+async def node_command(member: MemberProcess, *arguments: str) -> Done:
+    host, _, port = member.api_endpoint.rpartition(":")
     return await primacy("node", *arguments, "--nodes", f"{host}:{int(port) - 3}")
 
 
 async def test_operator_adds_a_member_moves_leadership_and_removes_another(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path) as group, contextlib.AsyncExitStack() as stack:
+    async with consensus_group(tmp_path, extra=STEADY) as group, contextlib.AsyncExitStack() as stack:
         leader = await group.start()
+        follower = group.others(leader)[0]
         new = await group.joiner(stack, 4)
         new.start()
 
         where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
-        tried = await node_command(group, "add-member", "node4", "--id", "4", *where, "--plan")
+        tried = await node_command(follower, "add-member", "node4", "--id", "4", *where, "--plan")
         assert (tried.code, tried.err) == (0, "")
         assert tried.out.startswith("dry run, nothing was changed; result would be: node4 was added as member 4\n")
-        added = await node_command(group, "add-member", "node4", "--id", "4", *where)
+        added = await node_command(follower, "add-member", "node4", "--id", "4", *where)
         assert added.out.startswith("node4 was added as member 4\n")
 
         async def votes() -> bool:
-            listed = await node_command(group, "list", "--output", "json")
+            listed = await node_command(follower, "list", "--output", "json")
             kinds = {member["name"]: member["kind"] for member in json.loads(listed.out)["members"]}
             return kinds.get("node4") == "MEMBER_KIND_VOTER"
 
         await eventually(votes, within=30)
 
-        blocked = await node_command(group, "remove", leader.name)
+        blocked = await node_command(follower, "remove", leader.name)
         assert (blocked.code, blocked.out) == (1, "")
         assert "the change is blocked (LEADER_ITSELF)" in blocked.err
-        moved = await node_command(group, "transfer", "node4")
+        moved = await node_command(follower, "transfer", "node4")
         assert moved.out.startswith("node4 leads in term ")
-        removed = await node_command(group, "remove", leader.name)
+        removed = await node_command(follower, "remove", leader.name)
         assert removed.out.startswith(f"{leader.name} was removed\n")
 
-        status = await node_command(group, "status")
+        status = await node_command(follower, "status")
         assert status.out.startswith("led by node4 in term ")
         assert status.code == 0
-        unknown = await node_command(group, "promote-learner", "node9")
+        unknown = await node_command(follower, "promote-learner", "node9")
         assert unknown.code == 3
         assert "no member has the name or id 'node9'" in unknown.err
 
@@ -59,7 +60,7 @@ async def test_raise_version_reports_the_version(tmp_path: Path) -> None:
     async with consensus_group(tmp_path, 1) as group:
         group.members[0].start()
         await group.leader()
-        assert (await node_command(group, "raise-version")).out == "the group uses version 1\n"
+        assert (await node_command(group.members[0], "raise-version")).out == "the group uses version 1\n"
 
 
 async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path: Path) -> None:
@@ -90,9 +91,8 @@ async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path:
 
         new = await group.joiner(stack, 7)
         new.start()
-        host, _, port = survivor.api_endpoint.rpartition(":")
         where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
-        added = await primacy("node", "add-member", "node7", "--id", "7", *where, "--nodes", f"{host}:{int(port) - 3}")
+        added = await node_command(survivor, "add-member", "node7", "--id", "7", *where)
         assert added.code == 0
 
         async def votes() -> bool:

@@ -195,7 +195,11 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
     assert (
         await primacy("policy", "set", "fleet", "--mode", "advise", "--reason", "test", environment=variables)
     ).code == 0
-    assert "cert:ann" in (await primacy("history", "--calls", environment=variables)).out
+
+    async def is_recorded() -> bool:
+        return "cert:ann" in (await primacy("history", "--calls", environment=variables)).out
+
+    await eventually(is_recorded, within=60)
     assert verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslclient")
     assert not verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslserver")
     refused = await primacy("access", "invite", environment=variables)

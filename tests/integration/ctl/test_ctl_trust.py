@@ -70,6 +70,17 @@ async def becomes(expected: str, nodes: list[Host], certificate: Certificate, to
     await eventually(holds, within=WITHIN_S)
 
 
+async def gateway_answers(expected: int, node: Host, certificate: Certificate) -> None:
+    """Wait until the gateway of a node gives a caller an HTTP status: it starts, and follows the group, by itself."""
+
+    async def holds() -> bool:
+        port = node.address.base_port + Service.GATEWAY.value
+        assert (await fetch(port, "/leader", tls=client_tls(certificate))).status == expected
+        return True
+
+    await eventually(holds, within=WITHIN_S, retry_on=OSError)
+
+
 async def open_stream(stack: AsyncExitStack, host: Host, service: Service, certificate: Certificate) -> Any:
     """Return a stream that has delivered its first message."""
     channel = await stack.enter_async_context(channel_of(certificate, host.address.endpoint(service)))
@@ -107,8 +118,7 @@ async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts:
         assert {await reason_of_end(stream) for stream in streams} == {"CERTIFICATE_REFUSED"}
     await becomes("CERTIFICATE_REFUSED", nodes, eve)
     for node in nodes:
-        port = node.address.base_port + Service.GATEWAY.value
-        assert (await fetch(port, "/leader", tls=client_tls(eve))).status == 401
+        await gateway_answers(401, node, eve)
 
     third.kill()
     await eventually(partial(second.json, "access", "certs", "revoke", "ann"), within=WITHIN_S)
@@ -124,7 +134,7 @@ async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts:
 
     third.start()
     await becomes("TRUST_OUTDATED", [third], ann)
-    assert (await fetch(third.address.base_port + Service.GATEWAY.value, "/leader", tls=client_tls(ann))).status == 503
+    await gateway_answers(503, third, ann)
     assert "db-c" in (await third.run("node", "list")).out, "root on the node needs no quorum"
     await third.run("node", "transfer", "--timeout", "1s")
     assert re.search(

@@ -98,7 +98,7 @@ async def _leads(nodes: str) -> bool:
     if done.code not in {0, 5}:
         return False
     (node,) = json.loads(done.out)["nodes"]
-    return bool(node["group"]["role"] == "ROLE_LEADER")
+    return bool(node.get("group", {}).get("role") == "ROLE_LEADER")
 
 
 async def test_taken_port_is_refused_before_anything_starts(tmp_path: Path) -> None:

@@ -64,6 +64,7 @@ class Watch:
         self.revisions: list[int] = []
         self.kinds: list[str] = []
         self.renewals = 0
+        self.removed: list[str] = []
         self.error: RemoteError | None = None
         self._task = asyncio.create_task(self._read())
 
@@ -99,6 +100,7 @@ class Watch:
             delta = message.delta
             self.instances.update({(one := instance_from_proto(item)).key: one for item in delta.changed_instances})
             self.clusters.update({item.cluster_id: cluster_from_proto(item) for item in delta.changed_clusters})
+            self.removed += delta.removed_instances
             for endpoint in delta.removed_instances:
                 del self.instances[key_from_proto(endpoint)]
             for cluster_id in delta.removed_cluster_ids:

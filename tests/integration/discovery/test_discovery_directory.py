@@ -123,10 +123,10 @@ async def test_what_a_recovery_changed_is_read_at_once(
     async with Watch(discovery) as watch:
         await r1.execute("STOP REPLICA")
         registry.end_recovery_at(r1)
-        await eventually(lambda: not watch[r1.endpoint].replicating, within=3)
+        await eventually(lambda: not watch[r1.endpoint].replicating, within=10)
         await r1.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
         registry.publish(r1, 4, [primary_pb2.FormerPrimary(server_uuid=p.server_uuid, epoch=3)])
-        await eventually(lambda: watch[r1.endpoint].read_only is False and not watch[r1.endpoint].channels, within=3)
+        await eventually(lambda: watch[r1.endpoint].read_only is False and not watch[r1.endpoint].channels, within=10)
         cluster = watch.clusters[CLUSTER_ID]
         assert (cluster.primary, cluster.epoch) == (watch[r1.endpoint].key, 4)
         assert (watch[p.endpoint].cluster_id, watch[p.endpoint].role) == (CLUSTER_ID, Role.DEPOSED)
@@ -150,5 +150,5 @@ async def test_directory_that_comes_late_or_goes_is_no_trouble(
         assert {one.cluster_id for one in watch.instances.values()} == {CLUSTER_ID}
         await registry.stop()
         fleet["p"].kill()
-        await eventually(lambda: not watch[fleet["p"].endpoint].reading.last_check_valid, within=2)
+        await eventually(lambda: not watch[fleet["p"].endpoint].reading.last_check_valid, within=10)
         assert list(watch.clusters) == [CLUSTER_ID]

@@ -87,7 +87,8 @@ async def test_servers_of_a_process_that_ends_or_hangs_are_probed_here_until_it_
         pending = asyncio.create_task(failures(prober))
         await asyncio.sleep(0)
         clock.ahead_s += 6
-        assert await asyncio.wait_for(pending, 5) == 0
+        # A last sign of life may be read after the shift; then the silence has to pass in real time.
+        assert await asyncio.wait_for(pending, 30) == 0
         await eventually(lambda: all_fail(prober), within=20)
         assert children_of(os.getpid(), "probe.worker") not in ([first], [])
     assert children_of(os.getpid(), "probe.worker") == []

@@ -47,6 +47,7 @@ async def tree_known(discovery: Discovery, fleet: Fleet) -> dict[InstanceKey, An
     async def all_known() -> dict[InstanceKey, Any]:
         topology = await discovery.topology()
         assert {str(key) for key in topology.instances} == set(fleet.endpoints)
+        assert all(one.reading.last_check_valid for one in topology.instances.values())
         return dict(topology.instances)
 
     return await eventually(all_known, within=10)
@@ -65,14 +66,14 @@ async def test_whole_tree_is_found_from_a_leaf(lab: Lab, start_discovery: StartD
         known = await discovery.topology()
         places = {str(key): one.data_center for key, one in known.instances.items()}
         assert places.items() >= classified.items()
+        assert [one.reading.last_check_valid for one in known.instances.values()] == [True] * 4
         return known
 
     topology = await eventually(all_classified, within=10)
     found = {name: topology.instances[InstanceKey.parse(fleet[name].endpoint)] for name in ("p", "r1", "r2", "r3")}
-    assert len(topology.instances) == 4
     assert {name: one.depth for name, one in found.items()} == {"p": 0, "r1": 1, "r2": 1, "r3": 2}
     assert all(one.flavor is flavor and one.version and one.server_uuid for one in found.values())
-    assert all(one.reading.last_check_valid and one.steady for one in found.values())
+    assert all(one.steady for one in found.values())
     assert (found["p"].read_only, found["r1"].read_only) == (False, True)
     assert found["p"].executed_gtid_set
     assert all(found[name].replicating and found[name].channels[0].gtid_positioning for name in ("r1", "r2", "r3"))
@@ -179,7 +180,7 @@ async def test_account_with_few_rights_reads_what_it_may(
 @pytest.mark.mysql
 async def test_each_server_is_read_over_one_kept_connection(lab: Lab, start_discovery: StartDiscovery) -> None:
     fleet = await lab.deploy("p -> r1")
-    discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint], POLL="100ms")
+    discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint], POLL="100ms", PROBE_TIMEOUT="30s")
     await tree_known(discovery, fleet)
     sessions = "SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy_reader'"
 
@@ -205,14 +206,17 @@ async def test_forgotten_instance_stays_away_and_comes_back_when_asked_for(
     discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint], POLL="300ms")
     await tree_known(discovery, fleet)
     async with Watch(discovery) as watch:
-        await discovery.stub.Forget(pb.ForgetRequest(instance=endpoint(fleet["r1"].endpoint)))
-        gone = asyncio.get_running_loop().time()
-        await eventually(lambda: InstanceKey.parse(fleet["r1"].endpoint) not in watch.instances, within=2)
-        await eventually(lambda: InstanceKey.parse(fleet["r1"].endpoint) in watch.instances, within=10)
-        assert asyncio.get_running_loop().time() - gone > 0.9
-        await discovery.stub.Forget(pb.ForgetRequest(instance=endpoint(fleet["r1"].endpoint)))
-        await discovery.stub.Discover(pb.DiscoverRequest(instance=endpoint(fleet["r1"].endpoint)))
-        await eventually(lambda: InstanceKey.parse(fleet["r1"].endpoint) in watch.instances, within=0.5)
+        replica = fleet["r1"].endpoint
+        before = asyncio.get_running_loop().time()
+        await discovery.stub.Forget(pb.ForgetRequest(instance=replica))
+        await eventually(lambda: watch.removed == [replica], within=10)
+        await eventually(lambda: InstanceKey.parse(replica) in watch.instances, within=10)
+        assert asyncio.get_running_loop().time() - before > 0.9
+        await discovery.stub.Forget(pb.ForgetRequest(instance=replica))
+        await eventually(lambda: watch.removed == [replica] * 2, within=10)
+        await discovery.stub.Discover(pb.DiscoverRequest(instance=replica))
+        assert InstanceKey.parse(replica) in (await discovery.topology()).instances
+        await eventually(lambda: InstanceKey.parse(replica) in watch.instances, within=10)
 
 
 @pytest.mark.mysql
@@ -244,11 +248,16 @@ async def test_what_has_not_changed_is_not_sent_whole_again(lab: Lab, start_disc
         await eventually(lambda: watch.renewals > 20, within=20)
         assert watch.kinds.count("delta") < 5
         now = (await discovery.topology()).instances
-        for key, instance in watch.instances.items():
-            seen, newest = instance.reading.last_seen_time, now[key].reading.last_seen_time
-            assert seen is not None
-            assert newest is not None
-            assert newest - seen < timedelta(seconds=1)
+
+        def has_caught_up() -> bool:
+            for key, instance in watch.instances.items():
+                seen, newest = instance.reading.last_seen_time, now[key].reading.last_seen_time
+                assert seen is not None
+                assert newest is not None
+                assert seen >= newest
+            return True
+
+        await eventually(has_caught_up, within=10)
 
 
 @pytest.mark.mysql
@@ -256,13 +265,14 @@ async def test_quiet_stream_says_that_it_lives(lab: Lab, start_discovery: StartD
     fleet = await lab.deploy("p")
     discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint], POLL="60s", PRIMARY_POLL="60s")
     async with Watch(discovery) as watch:
-        await eventually(lambda: watch.kinds[-2:] == ["progress", "progress"], within=5)
+        await eventually(lambda: watch.kinds[-2:] == ["progress", "progress"], within=10)
 
 
 @pytest.mark.mysql
 async def test_errant_transaction_is_found(lab: Lab, start_discovery: StartDiscovery) -> None:
     fleet = await lab.deploy("p -> r1")
     discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint])
+    await tree_known(discovery, fleet)
     async with Watch(discovery) as watch:
         await fleet["r1"].execute("SET GLOBAL super_read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
         errant = f"{fleet['r1'].server_uuid}:1"

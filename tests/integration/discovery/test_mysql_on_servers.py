@@ -105,7 +105,7 @@ async def test_connection_tells_errors_apart(lab: Lab, tls: bool) -> None:
     fleet = await lab.deploy("p")
     with pytest.raises(AccessDenied):
         MysqlConnection.connect(key(fleet["p"]), settings(Account("primacy", "wrong"), tls=tls))
-    connection = MysqlConnection.connect(key(fleet["p"]), settings(fleet.credentials.app, tls=tls, read_s=0.3))
+    connection = MysqlConnection.connect(key(fleet["p"]), settings(fleet.credentials.app, tls=tls, read_s=2))
     assert connection.fileno() > 0
     with pytest.raises(PrivilegeMissing):
         connection.query("SHOW REPLICA STATUS")
@@ -188,7 +188,7 @@ async def test_operator_query_that_waits_for_a_lock_is_a_gap_and_leaves_what_was
     holder.query("CREATE DATABASE meta")
     holder.query("CREATE TABLE meta.site (place VARCHAR(9))")
     holder.query("INSERT INTO meta.site VALUES ('east')")
-    runner = OperatorQueries(replace(root, read_timeout=timedelta(milliseconds=300)), threads=1)
+    runner = OperatorQueries(replace(root, read_timeout=timedelta(seconds=2)), threads=1)
     queries = {"labels": "SELECT place AS data_center, 'north' AS region FROM meta.site", "lag": "SELECT a FROM b"}
     answers = await runner.ask(key(fleet["p"]), queries)
     known = Classifiers().classified(key(fleet["p"]), Classification(), answers.rows)

@@ -25,7 +25,7 @@ from services.shared.topology.key import InstanceKey
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
 WAIT = timedelta(milliseconds=300)
-_STEADY_LEADER = {"PRIMACY_CONSENSUS_ELECTION_MIN": "3s", "PRIMACY_CONSENSUS_ELECTION_MAX": "4500ms"}
+_STEADY = {"PRIMACY_CONSENSUS_ELECTION_MIN": "3s", "PRIMACY_CONSENSUS_ELECTION_MAX": "4500ms"}
 """The node that is cut off must lead to the end, also on a machine that stands still for a moment."""
 
 
@@ -33,7 +33,7 @@ async def test_what_the_leader_alone_sees_waits_for_the_others_and_for_silent_on
     lab: Lab, tmp_path: Path
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", behind_proxies=True)
-    async with Suite(fleet, tmp_path, settings=_STEADY_LEADER) as suite:
+    async with Suite(fleet, tmp_path, settings=_STEADY) as suite:
         await suite.settled(fleet)
         leader = await suite.leader()
         others = [node for node in suite.nodes if node is not leader]

@@ -165,8 +165,10 @@ def _has(write: StoreWrite, kind: EntryKind) -> bool:
 
 
 @contextlib.contextmanager
-def world(*voters: int, boot: BootState | None = None, machine: Machine | None = None) -> Iterator[World]:
-    made = World(voters, boot or BootState(), machine=machine)
+def world(
+    *voters: int, boot: BootState | None = None, election_ms: int = 40, machine: Machine | None = None
+) -> Iterator[World]:
+    made = World(voters, boot or BootState(), election_ms, machine)
     try:
         yield made
     finally:
@@ -388,7 +390,7 @@ async def test_quarantine_ends_leadership_and_is_written_down() -> None:
 async def test_digest_of_every_256th_entry_is_told_to_the_leader() -> None:
     """A4."""
     noops = tuple(Entry(index, 1, EntryKind.NOOP, 0, b"") for index in range(1, 301))
-    with world(1, 2, 3) as member:
+    with world(1, 2, 3, election_ms=10_000) as member:
         member.loop.receive(AppendRequest(2, 1, 0, 0, noops[:256], 256, 1, 1))
         await eventually(lambda: member.loop.machine.mark.applied_index == 256, within=5)
         digest = member.loop.machine.mark.digest

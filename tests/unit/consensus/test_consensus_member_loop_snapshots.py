@@ -44,10 +44,22 @@ BLANK = Mark(configuration=group_of(1, 2, 3))
 LIMITS = Retention(snapshot_entries=20, trailing_entries=5, follower_memory=100 * MILLISECOND)
 
 
+class RunningTime:
+    """A clock that leaves out most of a time in which this process stood still, which would cause an election."""
+
+    def __init__(self) -> None:
+        self._read_at = self._now = boottime_ns()
+
+    def __call__(self) -> int:
+        before, self._read_at = self._read_at, boottime_ns()
+        self._now += min(self._read_at - before, 200 * MILLISECOND)
+        return self._now
+
+
 class Seat:
     """A member of a group in one process, with a disk that can be held and links that can be cut."""
 
-    def __init__(self, member_id: int, members: dict[int, Seat]) -> None:
+    def __init__(self, member_id: int, members: dict[int, Seat], clock: RunningTime) -> None:
         self.member_id = member_id
         self.writes: list[StoreWrite] = []
         self.sent: list[Outgoing] = []
@@ -60,12 +72,13 @@ class Seat:
         self.transfers_run.set()
         self._unfinished: list[StoreWrite] = []
         self._members = members
+        self._clock = clock
         settings = CoreSettings(
             member_id, heartbeat=20 * MILLISECOND, election_min=600 * MILLISECOND, election_max=700 * MILLISECOND
         )
         boot = BootState(configuration=BLANK.configuration)
         self.loop = MemberLoop(
-            RaftCore(settings, boot, seed=member_id, now=boottime_ns()),
+            RaftCore(settings, boot, seed=member_id, now=clock()),
             Machine(BLANK),
             tick_ns=5 * MILLISECOND,
             watch=StoreWatch(slow_ns=250 * MILLISECOND, stall_ns=20_000 * MILLISECOND),
@@ -79,7 +92,7 @@ class Seat:
 
     def _read_clock(self) -> int:
         self._paused_ns += self.pause_ns
-        return boottime_ns() + self._paused_ns
+        return self._clock() + self._paused_ns
 
     def submit(self, write: StoreWrite) -> None:
         self.writes.append(write)
@@ -120,7 +133,8 @@ class Seat:
 @contextlib.contextmanager
 def group(*ids: int) -> Iterator[dict[int, Seat]]:
     members: dict[int, Seat] = {}
-    members.update((member_id, Seat(member_id, members)) for member_id in ids)
+    clock = RunningTime()
+    members.update((member_id, Seat(member_id, members, clock)) for member_id in ids)
     try:
         yield members
         assert [seat.halted for seat in members.values()] == [[] for _ in ids]

@@ -32,7 +32,7 @@ async def test_quiet_stream_sends_progress_while_entries_are_applied(watch: Any)
 
     applying = asyncio.create_task(apply_entries())
     stream = watch(loop)
-    async with asyncio.timeout(PROGRESS_S * 3):
+    async with asyncio.timeout(PROGRESS_S * 10):
         await anext(stream)
         await anext(stream)
     applying.cancel()

@@ -144,7 +144,8 @@ async def test_answer_that_is_slow_and_shorter_than_the_last_one_is_read_when_it
         answers.replaced.clear()
         answers.hang = {server.round_trips[-1].split(";")[0]}
         asked = asyncio.create_task(routine(prober, server.key, deadline_s=5))
-        await eventually(lambda: prober.pools()[Pool.ROUTINE].running == 1, within=10)
+        await asyncio.sleep(0)
+        assert prober.pools()[Pool.ROUTINE].running == 1
         await eventually(lambda: prober.pools()[Pool.ROUTINE].running == 0, within=10)  # It has gone aside.
         answers.released.set()
         assert isinstance((await asked).outcome, Instance)

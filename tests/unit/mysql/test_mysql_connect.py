@@ -28,7 +28,7 @@ from services.shared.mysql.errors import (
 from services.shared.topology.key import InstanceKey
 from tests.support.mysql_stand_in import mysql_stand_in
 
-SETTINGS = ConnectionSettings("user", "se-cret", connect_timeout=timedelta(milliseconds=200))
+SETTINGS = ConnectionSettings("user", "se-cret", connect_timeout=timedelta(seconds=10))
 
 
 @contextmanager
@@ -79,8 +79,9 @@ def wait_for_the_end(client: socket.socket) -> None:
 def test_failed_connect_is_told_apart(
     behaviour: Callable[[socket.socket], None], kind: type[MysqlError], number: int
 ) -> None:
+    settings = replace(SETTINGS, connect_timeout=timedelta(milliseconds=200)) if kind is ServerTimeout else SETTINGS
     with server(behaviour) as key, pytest.raises(MysqlError) as caught:
-        MysqlConnection.connect(key, SETTINGS)
+        MysqlConnection.connect(key, settings)
     assert type(caught.value) is kind
     assert caught.value.number == number
     assert caught.value.endpoint == str(key)

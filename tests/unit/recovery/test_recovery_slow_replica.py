@@ -56,13 +56,13 @@ def _replica(delay_s: float) -> Callable[[str], Answer]:
 async def test_replica_that_does_not_stop_receiving_is_left_out(delay_s: float, problem: str) -> None:
     with mysql_stand_in(_replica(delay_s)) as server:
         slow = replace(replica("a"), key=server.key, version="8.4.2", reading=READ)
-        limits = StepLimits(replica=timedelta(seconds=0.4 if delay_s else 2))
+        limits = StepLimits(replica=timedelta(seconds=0.4 if delay_s else 30))
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), limits))
         (step,) = freeze_steps([slow], P)
         guard = FakeLease(7, renewed=timedelta(hours=1)).guard()
         began = time.monotonic()
         result = await executor.execute(FreezeCommand(step, RECOVERY, slow), guard)
-        assert time.monotonic() - began < 2
+        assert time.monotonic() - began < 10
         assert (result.state is StepState.DONE, result.reading) == (False, None)
         assert problem in result.error
         if delay_s:

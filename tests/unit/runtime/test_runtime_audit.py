@@ -39,12 +39,16 @@ ANN = Caller("cert:ann", "10.0.0.9:4711", Role.ADMIN)
 class Registry(pb_grpc.RegistryServiceServicer):
     """Sets any setting but `none`, and never ends to delete one."""
 
+    def __init__(self) -> None:
+        self.deleting = asyncio.Event()
+
     async def SetSetting(self, request: registry.SetSettingRequest, context: Any) -> registry.SetSettingResponse:
         if request.name == "none":
             raise ClusterUnknown("none")
         return registry.SetSettingResponse()
 
     async def DeleteSetting(self, request: Any, context: Any) -> registry.DeleteSettingResponse:
+        self.deleting.set()
         await asyncio.Event().wait()
         raise AssertionError
 
@@ -73,7 +77,8 @@ class World:
         self.server = GrpcServer(
             settings, "consensus.primacy", {}, (), audit=self.group.take, replaced=lambda _method, _request: former()
         )
-        pb_grpc.add_RegistryServiceServicer_to_server(Registry(), self.server.grpc)  # type: ignore[abstract]
+        self.registry = Registry()  # type: ignore[abstract]
+        pb_grpc.add_RegistryServiceServicer_to_server(self.registry, self.server.grpc)
         self._port = self.server.listen("127.0.0.1:0")
 
     def caller(self, name: str) -> pb_grpc.RegistryServiceAsyncStub:
@@ -134,8 +139,9 @@ async def test_each_change_has_one_record_with_the_certified_identity(tmp_path: 
 
 async def test_call_that_its_client_gave_up_has_a_record(tmp_path: Path) -> None:
     async with serving(tmp_path) as world:
-        with pytest.raises(grpc.aio.AioRpcError):
-            await world.caller("ann").DeleteSetting(registry.DeleteSettingRequest(name="recoveries"), timeout=0.1)
+        call = world.caller("ann").DeleteSetting(registry.DeleteSettingRequest(name="recoveries"))
+        await eventually(world.registry.deleting.is_set, within=10)
+        call.cancel()
         record = await eventually(lambda: world.group.records, within=5)
     assert [each.status for each in record] == ["CANCELLED"]
 

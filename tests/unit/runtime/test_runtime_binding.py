@@ -12,8 +12,8 @@ from services.shared.runtime.process import PATIENCE_S, await_free
 def test_address_that_is_taken_for_a_moment_is_waited_for() -> None:
     with socket.create_server(("127.0.0.1", 0)) as holder:
         port = holder.getsockname()[1]
-        threading.Timer(0.2, holder.close).start()
         began = time.monotonic()
+        threading.Timer(0.2, holder.close).start()
         await_free(f"127.0.0.1:{port}")
         assert 0.1 < time.monotonic() - began < PATIENCE_S
         with socket.create_server(("127.0.0.1", port)):

@@ -66,11 +66,11 @@ def test_watcher_that_looks_rarely_misses_nothing() -> None:
 def test_one_change_among_many_items_is_found_without_looking_at_all() -> None:
     rows = [("tag", f"db{number}:3306 a", b"", 1, None, "owner", "", 1, 1) for number in range(20_000)]
     script, told = Script(Machine(Mark(), {ITEMS: rows})), RegistryCursor()
-    began = time.perf_counter()
+    began = time.thread_time()
     told.differences(script.machine.registry)
-    everything_s = time.perf_counter() - began
+    everything_s = time.thread_time() - began
     script.apply(set_tag(origin("q"), "db7:3306", "a", "y"))
-    began = time.perf_counter()
+    began = time.thread_time()
     changed, removed = told.differences(script.machine.registry)
-    assert time.perf_counter() - began < everything_s / 10
+    assert time.thread_time() - began < everything_s / 10
     assert (len(changed), removed) == (1, [])
