@@ -210,8 +210,8 @@ async def test_server_that_is_sending_a_long_response_does_not_hang(
     answers.replaced["SELECT @@GLOBAL.read_only"] = [{"read_only": "0", "super_read_only": "0", "executed": executed}]
     with mysql_stand_in(answers) as server:
         await routine(prober, server.key)
-        server.sends_for_s = 0.8
-        outcome = (await routine(prober, server.key, deadline_s=0.4)).outcome
+        server.sends_for_s = 2.4
+        outcome = (await routine(prober, server.key, deadline_s=1.2)).outcome
         assert isinstance(outcome, ProbeFailure) is hangs, "a few bytes now and then would only delay a verdict"
 
 

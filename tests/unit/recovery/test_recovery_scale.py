@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import time
+import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -33,26 +32,34 @@ from tests.support.recovery.topologies import NOW, READ, UNREADABLE, P, key, pri
 
 SERVERS: Final = 3_000
 STARTED: Final = 1_700_000_000
-LONGEST_S: Final = 0.1
-"""A third of the time for which the lease is known to be valid, as CPU time.
+MOST_CALLS: Final = 100_000
+"""About 0.1 s, which is a third of the time for which the lease is known to be valid.
 
-On a busy machine it takes up to 0.06 s. With all recoveries at once it was 0.16 s; when each new downtime
-discarded the plans of all findings, 0.14 s.
+The longest turn has about 43,000 calls. If decisions are not made in slices, it has 178,000.
 """
 
 
 class LongestTurn:
-    """The most CPU time that the event loop has spent without looking for messages."""
+    """The most functions that the event loop has called without looking for messages; unlike time, it is steady."""
 
     def __init__(self) -> None:
-        self.seconds = 0.0
+        self.call_count = 0
+        self._in_this_turn = 0
 
     async def watch(self) -> None:
-        """Measure until cancelled."""
-        while True:
-            before = time.thread_time()
-            await asyncio.sleep(0)
-            self.seconds = max(self.seconds, time.thread_time() - before)
+        """Count until cancelled."""
+        earlier = sys.gettrace()
+        sys.settrace(self._count)
+        try:
+            while True:
+                self._in_this_turn = 0
+                await asyncio.sleep(0)
+                self.call_count = max(self.call_count, self._in_this_turn)
+        finally:
+            sys.settrace(earlier)
+
+    def _count(self, *_: object) -> None:
+        self._in_this_turn += 1
 
 
 class SlowFirstPublications(FakeConsensus):
@@ -160,15 +167,12 @@ async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
     def recovered() -> bool:
         return sum(not each.open for each in node.consensus.records.values()) == len(findings)
 
-    gc.collect()
-    gc.freeze()  # What other tests have left behind is not to be looked at in the middle.
     async with running(node):
         await quiet(node)  # It has known the fleet for long.
         watching = asyncio.create_task(actions.watch())
         node.node_state.change_findings(findings, (), first=True)
         node.app.consider()
-        await eventually(recovered, within=60)
+        await eventually(recovered, within=120)
         watching.cancel()
-    gc.unfreeze()
     assert len(findings) > SERVERS // 50, "a quarter of the primaries"
-    assert actions.seconds < LONGEST_S
+    assert actions.call_count < MOST_CALLS
