@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
@@ -174,7 +175,8 @@ class PlannedWorkRequests:
             if dry_run:
                 return Progress(list(planned.effects)), planned.work.roll
         progress = await self._advance([job], wait)
-        state = self._record(job.cluster_id).planned_work.roll
+        record = self._state.primaries.get(job.cluster_id)  # The progress is returned even without the lease.
+        state = None if record is None else record.planned_work.roll
         return progress, state if state is not None and state.client_id == terms.client_id else None
 
     async def _require_writer(self, place: Workplace, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
@@ -255,7 +257,8 @@ class PlannedWorkRequests:
             return Progress([*progress.effects, f"{key} no longer replicates, and is forgotten; its data is kept"])
         progress = await self._advance([_Job(cluster_id, partial(drains.detach, endpoint=key, terms=terms))], wait)
         if not progress.waits_for:
-            progress.effects += (await self._declarations.forget(key, dry_run=False)).declaration.effects
+            with _keeping_effects(progress):
+                progress.effects += (await self._declarations.forget(key, dry_run=False)).declaration.effects
         return progress
 
     async def set_drill(self, cluster: str, drill: Drill | None) -> Progress:
@@ -318,16 +321,18 @@ class PlannedWorkRequests:
     async def _advance(self, jobs: Sequence[_Job], wait: timedelta, progress: Progress | None = None) -> Progress:
         """Make the moves of all jobs. A request that has done something returns early, so that clients can show it."""
         progress, deadline = progress or Progress(), utc_now() + wait
-        while True:
-            outcomes = await asyncio.gather(*(self._run(job, progress) for job in jobs), return_exceptions=True)
-            for outcome in outcomes:
-                if isinstance(outcome, BaseException):
-                    raise outcome
-            jobs = [job for job, outcome in zip(jobs, outcomes, strict=True) if outcome]
-            progress.waits_for = next((str(outcome) for outcome in outcomes if outcome), "")
-            if not jobs or progress.effects or utc_now() >= deadline:
-                return progress
-            await asyncio.sleep(_AGAIN_S)
+        with _keeping_effects(progress):
+            while True:
+                outcomes = await asyncio.gather(*(self._run(job, progress) for job in jobs), return_exceptions=True)
+                for outcome in outcomes:
+                    if isinstance(outcome, BaseException):
+                        raise outcome
+                jobs = [job for job, outcome in zip(jobs, outcomes, strict=True) if outcome]
+                progress.waits_for = next((str(outcome) for outcome in outcomes if outcome), "")
+                if not jobs or progress.effects or utc_now() >= deadline:
+                    break
+                await asyncio.sleep(_AGAIN_S)
+        return progress
 
     async def _run(self, job: _Job, progress: Progress) -> str:
         """Make the moves that are possible now; return what the job then waits for, empty = it is done."""
@@ -494,6 +499,24 @@ class PlannedWorkRequests:
             raise InstanceUnknown(str(scope.instance))
         where = f"on the host {scope.host}" if scope.host else f"in the site {scope.site}"
         raise WorkRefused(f"no server is known {where}; `primacy topology` lists the servers")
+
+
+@contextmanager
+def _keeping_effects(progress: Progress) -> Iterator[None]:
+    """Keep an error from hiding what a request has done: no later request reports these effects.
+
+    An error after which clients repeat the request becomes the reason to wait. A refusal names the effects.
+    """
+    try:
+        yield
+    except (NotLeader, NoLeader, DependencyUnavailable) as error:
+        if not progress.effects:
+            raise
+        progress.waits_for = str(error)
+    except WorkRefused as refusal:
+        if not progress.effects:
+            raise
+        raise WorkRefused(f"{refusal} (before that: {'; '.join(progress.effects)})") from None
 
 
 def _with_replicas_of(work: PlannedWork, drained: Sequence[DrainedServer]) -> PlannedWork:

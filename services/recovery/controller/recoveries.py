@@ -173,8 +173,11 @@ class Recoveries:
         if (registration := self._requested.pop(recovery_id, None)) is not None:
             registration.set()
 
-    async def request(self, recovery: Recovery, *, until_end: bool = False) -> Recovery:
+    async def request(self, recovery: Recovery, *, until_end: bool = False, wait_s: float = HOUSEKEEPING_S) -> Recovery:
         """Start a requested recovery; return it as registered, or as it ended. It continues if the client disconnects.
+
+        Args:
+            wait_s: Longest wait for housekeeping; 0 if the caller has just waited for it.
 
         Raises:
             RecoveryOpen: Another recovery of the cluster is running.
@@ -192,7 +195,7 @@ class Recoveries:
 
         if recovery.kind.begins_with_freeze:
             await self._end_attachment(recovery)
-        await self.wait_for_housekeeping(recovery.cluster_id, HOUSEKEEPING_S)
+        await self.wait_for_housekeeping(recovery.cluster_id, wait_s)
         try:
             if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
                 other = self._node.state.open_record(recovery.cluster_id)

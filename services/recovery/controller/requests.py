@@ -515,7 +515,7 @@ class Requests:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
         self._check_steps(plan)
         recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
-        return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES)
+        return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES, wait_s=0)
 
     async def _plan_after_housekeeping(self, request: ChangeRequest) -> ChangePlan:
         """Plan a change once short automatic work has ended: a fence or a rejoin changes what the plan assumes."""

@@ -533,6 +533,19 @@ def test_unverified_member_is_compared_at_its_return(
     assert ((note.unverified, note.forked), note.unverified_after) == (expected, "")
 
 
+@pytest.mark.xfail(
+    reason="the first reading of the member uses up the comparison, even while the primary cannot be read",
+    raises=AssertionError,
+)
+def test_unverified_member_is_compared_again_if_the_primary_was_silent_at_its_return() -> None:
+    cut_off = replica("a", 101)
+    record = recorded(a=UNVERIFIED)
+    notes = decided(DEAD, cut_off, record=record).notes
+    first = next(member for member in (*notes, *record.members) if member.endpoint == A.key)
+    marks = {"unverified": first.unverified, "unverified_after": first.unverified_after}
+    assert forks(decided(UP, cut_off, record=recorded(a=marks))) == {"a": (Role.DIVERGED, True)}
+
+
 def test_unverified_member_with_more_replaces_a_primary_that_has_not_continued() -> None:
     decision = decided(replace(READ_ONLY, **RESTARTED), replica("a", 101), record=recorded(a=UNVERIFIED))
     assert started(decision) == (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p")
