@@ -533,17 +533,30 @@ def test_unverified_member_is_compared_at_its_return(
     assert ((note.unverified, note.forked), note.unverified_after) == (expected, "")
 
 
-@pytest.mark.xfail(
-    reason="the first reading of the member uses up the comparison, even while the primary cannot be read",
-    raises=AssertionError,
+@pytest.mark.parametrize(
+    ("file", "io_state", "process", "is_forked"),
+    [
+        pytest.param("binlog.000007", ThreadState.CONNECTING, PROCESS, True, id="cut off before the primary"),
+        pytest.param("binlog.000008", ThreadState.CONNECTING, PROCESS, False, id="it had reconnected"),
+        pytest.param("binlog.000009", ThreadState.CONNECTING, PROCESS, False, id="past the last reading"),
+        pytest.param("binlog.000007", ThreadState.ON, PROCESS, False, id="it is catching up"),
+        pytest.param("binlog.000007", ThreadState.CONNECTING, PROCESS + 60, False, id="the primary was not confirmed"),
+        pytest.param("archive.000007", ThreadState.CONNECTING, PROCESS, False, id="another log"),
+        pytest.param(None, ThreadState.CONNECTING, PROCESS, False, id="its position is not known"),
+    ],
 )
-def test_unverified_member_is_compared_again_if_the_primary_was_silent_at_its_return() -> None:
-    cut_off = replica("a", 101)
-    record = recorded(a=UNVERIFIED)
-    notes = decided(DEAD, cut_off, record=record).notes
-    first = next(member for member in (*notes, *record.members) if member.endpoint == A.key)
-    marks = {"unverified": first.unverified, "unverified_after": first.unverified_after}
-    assert forks(decided(UP, cut_off, record=recorded(a=marks))) == {"a": (Role.DIVERGED, True)}
+def test_unverified_member_is_compared_with_the_last_reading_of_a_silent_primary(
+    file: str | None, io_state: ThreadState, process: int, is_forked: bool
+) -> None:
+    silent = replace(
+        DEAD, process=process, executed_gtid_set=gtids(110), binlog_position=BinlogPosition("binlog.000008", 900)
+    )
+    returned = replica("a", 101, io_state=io_state)
+    channel = replace(returned.channels[0], read_position=None if file is None else BinlogPosition(file, 400))
+    (note,) = decided(silent, replace(returned, channels=(channel,)), record=recorded(a=UNVERIFIED)).notes
+    assert (note.role, note.forked) == (Role.DIVERGED if is_forked else Role.REPLICA, is_forked)
+    # No later reading may be compared: by then it can have new transactions under the same GTIDs.
+    assert (note.unverified, note.unverified_after) == (not is_forked, "")
 
 
 def test_unverified_member_with_more_replaces_a_primary_that_has_not_continued() -> None:

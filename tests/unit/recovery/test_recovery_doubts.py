@@ -127,6 +127,12 @@ def test_unverified_member_is_the_last_choice_of_a_failover() -> None:
         assert plan.successor == other.key
 
 
+@pytest.mark.xfail(reason="its promotion ends the mark, and no other member is marked instead", raises=AssertionError)
+def test_record_remembers_that_replicas_may_differ_from_a_promoted_unverified_member() -> None:
+    notes = notes_of_publication(marked(A, unverified=True), [PROMOTED, B], PROMOTED)
+    assert any(note.unverified or note.forked for note in notes)
+
+
 def test_reopening_of_a_primary_that_has_lost_data_proves_nothing() -> None:
     flushes = ServerSettings(sync_binlog=1, flush_log_at_commit=1)
     for last, state in ((100, LossState.PROVEN_NONE), (90, LossState.UNKNOWN)):

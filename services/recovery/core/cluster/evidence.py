@@ -22,7 +22,7 @@ from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unkn
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
-from services.shared.topology.process import start_time, started_after, started_after_start
+from services.shared.topology.process import ProcessMatch, match_process, start_time, started_after, started_after_start
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.upstreams import written_by
@@ -216,17 +216,35 @@ def beyond_restart(member: Member, known: DecisionInput) -> Comparison:
     )
     if has is not None and not without(has, kept):
         return Same()
-    if kept is None or primary.reading is None or primary.has_restarted or reading.sources != (primary.key,):
+    if kept is None or primary.instance is None or primary.has_restarted or reading.sources != (primary.key,):
         return Unknown("it does not replicate from a confirmed primary")
-    if is_receiving(reading):
+    if primary.reading is None:
+        if not _was_cut_off_first(reading, primary):
+            return Unknown("it may have reconnected before the primary stopped responding")
+    elif is_receiving(reading):
         at_start = reading.restart_gtid_set if reading.log_replica_updates else None
         if at_start is None or not started_after_start(reading, primary.reading):
             return Unknown("it has reconnected")
         has = parsed(reading.flavor, at_start)
         if has is not None and not without(has, kept) and reading.flavor is Flavor.MARIADB:
             return Same()
-    lost = has and written_by([primary.reading], without(has, kept))
+    lost = has and written_by([primary.instance], without(has, kept))
     return Has(lost) if lost else Unknown("it may have more than its reading shows")
+
+
+def _was_cut_off_first(replica: Instance, primary: Member) -> bool:
+    """Return whether a replica was already cut off when a primary was last read, in its recorded process.
+
+    The end of a primary disconnects every replica, so the state of the IO thread does not show that. Its position does:
+    each process writes a new file, and this replica has received nothing of the last one.
+    """
+    last = primary.instance
+    if last is None or match_process(last, primary.record.process) is not ProcessMatch.SAME or is_receiving(replica):
+        return False
+    written, read = last.binlog_position, received_position(replica, primary.key)
+    if written is None or read is None or read.base_name != written.base_name:
+        return False
+    return read.file != written.file and written.follows(read)
 
 
 def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
