@@ -136,7 +136,7 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
     if member.filtered:
         yield "has replicated through filters, and may lack rows"
     if member.unverified:
-        yield "is unverified: it may have transactions that a primary lost in a restart"
+        yield "is unverified: since a restart of a primary, its GTIDs may name other transactions"
     if member.HasField("next_try_time"):
         yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
 

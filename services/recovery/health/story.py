@@ -460,7 +460,7 @@ def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
 
 
 def _unverified(facts: ClusterFacts) -> Iterator[_Problem]:
-    """Yield a reminder while members may have what a primary has lost. Their first reading may still end it."""
+    """Yield a reminder while members may differ since a restart of a primary. Their first reading may still end it."""
     members = [member for member in facts.cluster.others if member.record.unverified and not member.record.forked]
     if members:
         statement = Sentence.UNVERIFIED(servers=names_text([facts.name(member.key) for member in members]))

@@ -559,6 +559,12 @@ def test_unverified_member_is_compared_with_the_last_reading_of_a_silent_primary
     assert (note.unverified, note.unverified_after) == (not is_forked, "")
 
 
+def test_promotion_of_an_unverified_member_makes_the_others_unverified() -> None:
+    notes = decided(UP, A, record=recorded(p={"unverified": True}, a=UNVERIFIED)).notes
+    marks = {note.endpoint.host: (note.unverified, note.unverified_after) for note in notes}
+    assert marks == {"p": (False, ""), "a": (True, "")}
+
+
 def test_unverified_member_with_more_replaces_a_primary_that_has_not_continued() -> None:
     decision = decided(replace(READ_ONLY, **RESTARTED), replica("a", 101), record=recorded(a=UNVERIFIED))
     assert started(decision) == (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p")
@@ -845,6 +851,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "the same, and is refused later": (
         (UP, replica("a", 101, io_errno=1236)), {"record": recorded(a={"unverified": True})},
         Row.RETURN_REFUSED, {"a": Role.DIVERGED},
+    ),
+    "unverified member has become the primary": (
+        (UP, A), {"record": recorded(p={"unverified": True})},
+        Row.DOUBT_PASSED_ON, {"p": Role.PRIMARY, "a": Role.REPLICA},
     ),
     "restarts with only read_only after its fence": (
         (UP, UNBOUND), {"record": recorded(Role.DIVERGED, a={"fenced_process": PROCESS})}, Row.FENCE_ENDED, FENCE,

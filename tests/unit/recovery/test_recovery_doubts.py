@@ -127,10 +127,8 @@ def test_unverified_member_is_the_last_choice_of_a_failover() -> None:
         assert plan.successor == other.key
 
 
-@pytest.mark.xfail(reason="its promotion ends the mark, and no other member is marked instead", raises=AssertionError)
-def test_record_remembers_that_replicas_may_differ_from_a_promoted_unverified_member() -> None:
-    notes = notes_of_publication(marked(A, unverified=True), [PROMOTED, B], PROMOTED)
-    assert any(note.unverified or note.forked for note in notes)
+def test_unverified_member_keeps_its_mark_when_it_is_published() -> None:
+    assert notes_of_publication(marked(A, unverified=True), [PROMOTED, B], PROMOTED)[0].unverified
 
 
 def test_reopening_of_a_primary_that_has_lost_data_proves_nothing() -> None:

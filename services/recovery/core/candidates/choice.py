@@ -298,7 +298,7 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
     if skipped := replica_set.cluster.skipped_by(replica):
         facts.append(f"has skipped {skipped}")
     if replica_set.cluster.is_unverified(replica):
-        facts.append("may have transactions that a primary lost in a restart")
+        facts.append("may have other rows since a restart of a primary")
     if replica_set.cluster.is_filtered(replica) and replica_set.has_unfiltered:
         facts.append(FILTERED)
     if no_source := why_no_source(replica):

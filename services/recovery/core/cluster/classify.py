@@ -95,7 +95,7 @@ def why_rows_may_differ(record: MemberRecord | None, server: Instance) -> str:
     if is_forked(record, server):
         return f"{server.key} is forked, so its GTIDs may name other rows"
     if record is not None and record.unverified:
-        return f"{server.key} may have transactions that a primary lost in a restart, under the GTIDs of later ones"
+        return f"{server.key} may have other transactions under the same GTIDs, since a primary has restarted"
     return ""
 
 

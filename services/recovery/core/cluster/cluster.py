@@ -188,7 +188,7 @@ class Cluster:
         return is_filtered(self._record_of(server), server)
 
     def is_unverified(self, server: Instance) -> bool:
-        """Return whether a member may have transactions that a primary has lost in a restart."""
+        """Return whether a member may have other rows than the primary, since a restart of a primary."""
         member = self._record_of(server)
         return member is not None and member.unverified
 

@@ -166,8 +166,13 @@ def primary_is_confirmed(_: Member, known: DecisionInput) -> bool:
 
 
 def is_unverified(member: Member, _: DecisionInput) -> bool:
-    """It was silent when the primary continued after a restart, and may have transactions which that one has lost."""
+    """Since a primary continued after a restart, its GTIDs may name other rows than those of other members."""
     return member.record.unverified
+
+
+def primary_is_unverified(_: Member, known: DecisionInput) -> bool:
+    """An unverified member has become the primary."""
+    return is_unverified(known.primary, known)
 
 
 def awaits_comparison(member: Member, _: DecisionInput) -> bool:

@@ -76,6 +76,8 @@ PUBLICATIONS: Final[Sequence[Rule[None]]] = (
 NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.SKIP_COMPARED, OTHERS, ANY, [it.primary_has_skipped], do.compare_skipped),
     Rule(Row.SKIP_ACCEPTED, PRIMARY, ANY, [it.has_skipped], do.accept_skipped),
+    Rule(Row.DOUBT_PASSED_ON, OTHERS, ANY, [it.primary_is_unverified], do.inherit_doubt),
+    Rule(Row.DOUBT_ACCEPTED, PRIMARY, ANY, [it.is_unverified], do.accept_doubt),
     Rule(Row.FORK_REFUTED, DEPOSED + DIVERGED, RESPONDS, [it.is_forked_by_primary, it.shares_history], do.clear_fork),
     Rule(Row.FORKED, OTHERS, ANY, [it.is_forked], do.mark_forked),
     Rule(Row.FORK_RECEIVED, OTHERS, RESPONDS, [it.has_forked_source], do.suspect_fork),

@@ -34,6 +34,8 @@ class Row(enum.Enum):
 
     SKIP_COMPARED = enum.auto()
     SKIP_ACCEPTED = enum.auto()
+    DOUBT_PASSED_ON = enum.auto()
+    DOUBT_ACCEPTED = enum.auto()
     FORK_REFUTED = enum.auto()
     FORKED = enum.auto()
     FORK_RECEIVED = enum.auto()

@@ -111,6 +111,16 @@ def compare_with_restart(member: Member, known: DecisionInput) -> MemberRecord:
             return replace(member.record, unverified=isinstance(comparison, Unknown), unverified_after="")
 
 
+def inherit_doubt(member: Member, _: DecisionInput) -> MemberRecord:
+    """Record that it is unverified; no reading can show that it has the same rows as the primary."""
+    return replace(member.record, unverified=True, unverified_after="")
+
+
+def accept_doubt(member: Member, _: DecisionInput) -> MemberRecord:
+    """Its data is now that of the cluster, so it is no longer unverified; the other members are."""
+    return replace(member.record, unverified=False)
+
+
 def compare_skipped(member: Member, known: DecisionInput) -> MemberRecord:
     """It is forked if it may have a write that the primary has skipped. What both have skipped no longer counts."""
     own, of_primary = member.record.skipped_gtids, known.primary.record.skipped_gtids

@@ -59,9 +59,9 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
-    """Return the record of a new primary. If it is forked or has skipped, `decide` then marks the others instead."""
+    """Return the record of a new primary. `decide` then moves the marks on its data to the others."""
     primary = with_marks_only(record, server, Role.PRIMARY)
-    return replace(primary, process=server.process, position=server.executed_gtid_set, filtered=False, unverified=False)
+    return replace(primary, process=server.process, position=server.executed_gtid_set, filtered=False)
 
 
 def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:

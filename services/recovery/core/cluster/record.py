@@ -63,7 +63,7 @@ class MemberRecord:
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
         filtered: It has replicated through filters, its own or those of a server above it, so it may lack rows.
         filtered_until: What it had received when it was first read without filters in its path; empty = not known.
-        unverified: It was silent when the primary continued after a restart, and may have what that one has lost.
+        unverified: It, or the primary, was silent when a primary continued after a restart; their rows may differ.
         unverified_after: Until it responds again, the GTID set with which that primary had started; empty = not known.
         fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
     """
