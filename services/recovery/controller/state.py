@@ -282,6 +282,8 @@ class NodeState:
                 self.on_end(record)
             if record.acknowledgement is not None and (known is None or known.acknowledgement is None):
                 self.unrecorded.pop(record.recovery.failed, None)
+                if known is not None:
+                    self._note_gates([Scope(record.recovery.cluster_id)])
 
     def _note_end(self, recovery: Recovery) -> None:
         """Let earlier readings of the servers that a recovery has changed no longer count."""
@@ -355,7 +357,7 @@ class NodeState:
         self.changed_times.update(dict.fromkeys(changed, utc_now()))
 
     def gate_time(self, cluster_id: str) -> datetime | None:
-        """Return when a downtime, the pause, a policy or a setting of a cluster last changed; None = not seen."""
+        """Return when a downtime, pause, policy, setting or acknowledgement last changed a gate; None = not seen."""
         return max(filter(None, map(self._gate_times.get, (_WHOLE, cluster_id))), default=None)
 
     def member_of_other(self, cluster_id: str, server_uuid: str) -> MemberRecord | None:

@@ -79,6 +79,11 @@ class Reading(Value, frozen=True):
         return attempted is None or attempted - seen <= window
 
     @property
+    def last_probe_time(self) -> datetime | None:
+        """The time of the last probe, whether it has ended or hangs; None = there was none."""
+        return max(filter(None, (self.last_attempted_check_time, self.last_checked_time)), default=None)
+
+    @property
     def may_still_run(self) -> bool:
         """Whether a probe hangs, has timed out or has found no route to the host, so that the process may exist."""
         has_no_route = self.failure_kind is FailureKind.UNREACHABLE and self.error_number in _NO_ROUTE

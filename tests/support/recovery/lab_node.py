@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 
 from lab.eventually import eventually
@@ -15,6 +16,7 @@ from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
+from services.shared.runtime.clock import utc_now
 from tests.support.recovery.fakes import FakeLease, recovery_node
 from tests.support.recovery.lab_world import LabWorld
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
@@ -69,7 +71,13 @@ class LabNode:
     async def _poll(self) -> None:
         while True:
             await self.lab.look()
-            self.node_state.replace_topology(self.lab.snapshot)
+            # Unlike discovery, the executor does not record when a probe has failed.
+            failed = [
+                replace(server, reading=replace(server.reading, last_attempted_check_time=utc_now()))
+                for server in self.lab.snapshot.instances.values()
+                if server.reading.has_failed
+            ]
+            self.node_state.replace_topology(self.lab.snapshot.with_instances(failed))
             self.node_state.change_primaries(self.lab.consensus.primaries.values(), first=False)
             self.app.consider()
             await asyncio.sleep(_POLL_S)

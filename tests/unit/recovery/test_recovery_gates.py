@@ -138,6 +138,27 @@ def test_closed_gate_is_named(finding: dict[str, Any], facts: dict[str, Any], bl
     assert ask(replace(FINDING, **finding), **facts) is blocker
 
 
+@pytest.mark.parametrize(
+    ("records", "members", "blocker"),
+    [
+        ((record(RecoveryState.SUCCEEDED, HOUR),), (), BlockerKind.ANTI_FLAPPING),
+        ((FAILED,), (replace(BACKED_OFF, next_try_time=NOW),), BlockerKind.LAST_ATTEMPT_FAILED),
+    ],
+    ids=["hold", "pause after a failed attempt"],
+)
+def test_gate_that_has_expired_opens_with_the_next_probe_of_the_primary(
+    records: tuple[JournalRecord, ...], members: tuple[MemberRecord, ...], blocker: BlockerKind
+) -> None:
+    def blocker_after_probe(offset_s: float) -> BlockerKind | None:
+        dead = primary(reading=replace(UNREADABLE, last_checked_time=NOW + timedelta(seconds=offset_s)))
+        members_of_dead = tuple(replace(member, server_uuid=dead.server_uuid) for member in members)
+        cluster = cluster_of(dead, record=replace(record_of(dead), members=members_of_dead))
+        return ask(cluster=cluster, records=records, now=NOW + timedelta(seconds=0.5))
+
+    assert blocker_after_probe(-0.5) is blocker
+    assert blocker_after_probe(0.1) is None
+
+
 def test_first_closed_gate_in_order_is_told() -> None:
     closed: list[tuple[str, Any, BlockerKind]] = [
         ("leadership", FOLLOWS, BlockerKind.NOT_LEADER),

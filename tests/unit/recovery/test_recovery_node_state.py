@@ -10,7 +10,7 @@ from primacy.consensus.v1 import consensus_pb2
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.finding import Finding
-from services.recovery.core.model.recovery import JournalRecord, Recovery
+from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import leadership_from_proto
 from services.shared.registry.items import Registry
@@ -19,6 +19,7 @@ from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
 from tests.support.recovery.topologies import (
     CLUSTER,
+    NOW,
     SEMI_SYNC,
     P,
     key,
@@ -135,3 +136,12 @@ def test_reading_before_the_position_of_mariadb_is_kept_only_while_commits_wait(
         assert node_state.previous_readings == {P: first}
     node_state.change_topology(7, [replace(moved, semi_sync=replace(SEMI_SYNC, source_enabled=False))], (), (), ())
     assert node_state.previous_readings == {}
+
+
+def test_new_acknowledgement_counts_as_a_change_of_a_gate() -> None:
+    node_state, closed = NodeState(), record(1, is_open=False)
+    node_state.note_record(closed)
+    assert node_state.gate_time(CLUSTER) is None
+    acknowledged = replace(closed.recovery, acknowledgement=Acknowledgement("ada", "seen", NOW))
+    node_state.note_record(replace(closed, recovery=acknowledged, log_index=2))
+    assert node_state.gate_time(CLUSTER) is not None

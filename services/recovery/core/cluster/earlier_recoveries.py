@@ -5,6 +5,8 @@ node, and survive a change of the leader.
 
 Only completed promotions count as flapping, and only those after a dead primary. A requested failover, a re-pointed
 replica or a failed attempt does not delay the next promotion. Acknowledged recoveries do not count.
+
+A hold or a pause ends for a failover only with the next probe: the primary may have returned since the last one.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ def flapping(finding: Finding, context: GateContext) -> Closed | None:
     if not promotes(finding, context):
         return None
     return _too_recent(
+        finding,
         context,
         lambda recovery: (
             recovery.counts_as_promotion
@@ -48,6 +51,7 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
     if kind is RecoveryKind.RECONNECT:
         return None  # It has a separate limit.
     return _too_recent(
+        finding,
         context,
         lambda recovery: (
             not recovery.counts_as_promotion and recovery.failed == finding.instance and recovery.kind is kind
@@ -56,7 +60,9 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def _too_recent(context: GateContext, concerns: Callable[[Recovery], bool], reason: str) -> Closed | None:
+def _too_recent(
+    finding: Finding, context: GateContext, concerns: Callable[[Recovery], bool], reason: str
+) -> Closed | None:
     """Return the gate closed by a recovery within the block period, unless it was acknowledged.
 
     Args:
@@ -68,7 +74,7 @@ def _too_recent(context: GateContext, concerns: Callable[[Recovery], bool], reas
         if closed is None or not recovery.state.promoted or record.acknowledgement is not None:
             continue
         until = closed + context.policy.block_period
-        if context.now < until and concerns(recovery):
+        if concerns(recovery) and _evidence_time(finding, context) < until:
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
                 reason.format(remaining=_remaining(until - context.now)),
@@ -76,6 +82,14 @@ def _too_recent(context: GateContext, concerns: Callable[[Recovery], bool], reas
                 until,
             )
     return None
+
+
+def _evidence_time(finding: Finding, context: GateContext) -> datetime:
+    """Return until when a finding is known to hold: for a primary that does not respond, until its last probe."""
+    failed = context.cluster.snapshot.instances.get(finding.instance)
+    if failed is None or not failed.reading.has_failed or not promotes(finding, context):
+        return context.now
+    return min(context.now, failed.reading.last_probe_time or context.now)
 
 
 def _remaining(span: timedelta) -> str:
@@ -177,7 +191,7 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
     """Closed after a failed attempt, until the time in the record; see `notes.with_back_off`."""
     member = context.cluster.record_at(finding.instance) or context.unrecorded
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
-    if member is None or until is None or context.now >= until:
+    if member is None or until is None or _evidence_time(finding, context) >= until:
         return None
     outcome, acknowledge = "the last attempt did not succeed", advised.acknowledge(finding.instance)
     if (last := last_attempt(finding, context)) is not None:

@@ -53,9 +53,7 @@ def is_current(finding: Finding, known: DecisionInput) -> bool:
         return False  # The finding is about its former process.
     if failed is None:
         return True
-    probe_time = max(
-        filter(None, (failed.reading.last_attempted_check_time, failed.reading.last_checked_time)), default=None
-    )
+    probe_time = failed.reading.last_probe_time
     if probe_time is not None and known.gate_time is not None and probe_time < known.gate_time:
         return False
     # A reading that ends a failure reaches this service before analysis has judged it.
