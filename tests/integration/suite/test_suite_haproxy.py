@@ -66,7 +66,8 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
 
                     takeover = f"/api/graceful-master-takeover-auto/{first.endpoint}/{second.host}/{second.port}"
                     done = (await fetch(port, takeover)).json
-                    assert done["Details"]["SuccessorKey"] == {"Hostname": second.host, "Port": second.port}, done
+                    assert done["Code"] == "OK", done
+                    assert done["Details"]["SuccessorKey"] == {"Hostname": second.host, "Port": second.port}
                     await eventually(lambda: routed.up() == [second.endpoint], within=20, message=suite.logs)
                     await eventually(lambda: routed.writer.servers()[-1] == second.port, within=20)
 
