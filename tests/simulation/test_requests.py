@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -10,41 +11,88 @@ import pytest
 from services.recovery.controller.recoveries import HOUSEKEEPING_S
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import RecoveryOpen
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.runtime.nodes import Service
+from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
+from tests.simulation.model.server import Server
 from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import leader, remove_channel, set_read_only, wait
+from tests.simulation.test_roles import leader, recoveries, remove_channel, set_read_only, wait
 
 
-def known_fault(reason: str) -> pytest.MarkDecorator:
-    """Return the mark of a test that must end with `pytest.fail`, and with no other error."""
-    return pytest.mark.xfail(reason=reason, raises=pytest.fail.Exception)
+async def _begin_adoption(fleet: Fleet, server: Server) -> asyncio.Task[bool]:
+    """Promote a server and run `adopt`; return when that is registered, and has not changed the server yet."""
+    await remove_channel(server)
+    set_read_only(server, "OFF")
+    await wait(fleet, 2)
+    command = asyncio.create_task(fleet.workstation.run(f"adopt {server.key} --accept-loss"))
+    while not recoveries(fleet, RecoveryKind.FORCED_TAKEOVER):  # noqa: ASYNC110  Simulated time.
+        await asyncio.sleep(0.0005)
+    assert not server.variables.source_enabled
+    return command
 
 
-@known_fault("an adoption has no step that sets the wait: only the reconciliation after the publication does")
-def test_adopted_primary_waits_for_a_replica_when_it_is_published() -> None:
-    waits: list[bool] = []
+async def _waits_when_published(fleet: Fleet, server: Server) -> bool:
+    assert await fleet.world.until(lambda: fleet.clusters[0].published is server, 30)
+    return server.variables.source_enabled
 
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_adopted_primary_waits_for_a_replica_when_it_is_published(flavor: Flavor) -> None:
     async def script(fleet: Fleet) -> None:
-        cluster = fleet.clusters[0]
-        _, r1, _ = cluster.members
-        await remove_channel(r1)
-        set_read_only(r1, "OFF")
-        await wait(fleet, 2)
-        assert await fleet.workstation.run(f"adopt {r1.key} --accept-loss"), fleet.workstation.refusal
-        assert cluster.published is r1
-        waits.append(r1.variables.source_enabled)
+        r1 = fleet.clusters[0].members[1]
+        command = await _begin_adoption(fleet, r1)
+        assert await _waits_when_published(fleet, r1)
+        assert await command, fleet.workstation.refusal
+
+    run(script, THREE, STRICT, flavor, node_count=1)
+
+
+def test_next_leader_enables_the_wait_before_it_publishes_an_adopted_primary() -> None:
+    async def script(fleet: Fleet) -> None:
+        r1, (node,) = fleet.clusters[0].members[1], fleet.nodes
+        command = await _begin_adoption(fleet, r1)
+        node.kill()
+        node.start()
+        assert await _waits_when_published(fleet, r1)
+        await command
 
     run(script, THREE, STRICT, node_count=1)
 
-    if not waits[0]:
-        pytest.fail("the new primary acknowledges commits without a replica")
+
+def test_adoption_is_refused_if_the_wait_cannot_be_enabled() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, _ = fleet.clusters[0].members
+        command = await _begin_adoption(fleet, r1)
+        r1.kill()
+        assert not await command
+        assert "was not published" in " ".join(fleet.workstation.refusal.split())
+        assert fleet.clusters[0].published is p
+        r1.start()
+
+    run(script, THREE, STRICT, node_count=1)
 
 
-@pytest.mark.parametrize(
-    "kind",
-    ["change", pytest.param("rebuild", marks=known_fault("a rebuild waits before its plan, and again after it"))],
-)
+@pytest.mark.parametrize("flavor", Flavor)
+def test_switchover_by_sql_is_published_only_with_the_wait(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        set_read_only(p, "ON")
+        await wait(fleet, 0.5)
+        info = replace(r1.channel.info, source=r1.key)
+        for server in (r1, r2):
+            await remove_channel(server)
+        for server in (p, r2):
+            server.channel.configure(info)
+            server.channel.start(receiver=True, applier=True)
+        await wait(fleet, 2)
+        set_read_only(r1, "OFF")
+        assert await _waits_when_published(fleet, r1)
+
+    run(script, THREE, STRICT, flavor, node_count=1)
+
+
+@pytest.mark.parametrize("kind", ["change", "rebuild"])
 def test_request_waits_for_housekeeping_only_once(kind: str) -> None:
     waits_s: list[float] = []
 
@@ -63,5 +111,4 @@ def test_request_waits_for_housekeeping_only_once(kind: str) -> None:
 
     run(script, THREE, node_count=1)
 
-    if waits_s[0] > HOUSEKEEPING_S + 1:
-        pytest.fail(f"it was refused after {waits_s[0]:.1f} s")
+    assert waits_s[0] <= HOUSEKEEPING_S + 1

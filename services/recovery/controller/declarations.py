@@ -17,7 +17,7 @@ from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, P
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.cluster.standbys import Standby, servers_in, standbys_of, tops_of
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
-from services.recovery.core.model.errors import DeclarationRefused, LossNotAccepted, RecoveryOpen
+from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
 from services.shared.registry.items import moment
@@ -487,7 +487,7 @@ class Declarations:
                 running = self._state.records.get(error.recovery_id) if isinstance(error, RecoveryOpen) else None
                 if utc_now() > deadline or (running is not None and running.recovery.started_by != AUTOMATIC):
                     raise
-            except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
+            except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
                 raise DependencyUnavailable("consensus", str(error)) from None
             await asyncio.sleep(_AGAIN_S)
 

@@ -22,7 +22,7 @@ from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.registry_gates import policy_lines
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
-from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
+from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import (
     AUTOMATIC,
@@ -33,6 +33,7 @@ from services.recovery.core.model.recovery import (
     trace_ids,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.promotion import wait_before_publication
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
@@ -177,7 +178,7 @@ class Recoveries:
         """Start a requested recovery; return it as registered, or as it ended. It continues if the client disconnects.
 
         Args:
-            wait_s: Longest wait for housekeeping; 0 if the caller has just waited for it.
+            wait_s: Longest wait for housekeeping; less if the caller has already waited for it.
 
         Raises:
             RecoveryOpen: Another recovery of the cluster is running.
@@ -228,12 +229,14 @@ class Recoveries:
     async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
         """Publish a server that an operator has promoted, with a record in the journal that states the loss.
 
-        The hooks after a failover are called; this returns when they have ended, or have run for a few seconds. If it
-        is interrupted, the record is continued like any failover after its promotion.
+        Under strict durability, its wait for replicas is enabled first. The hooks after a failover are called; this
+        returns when they have ended, or have run for a few seconds. If it is interrupted, the record is continued like
+        any failover after its promotion.
 
         Raises:
             RecoveryOpen, RecordChanged: Nothing was done.
-            JournalUnavailable, JournalRefused, StaleFencingToken: It may have been registered.
+            DeclarationRefused: The wait could not be enabled, so it was not published.
+            LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken: It may have been registered.
         """
         node, result = self._node, asyncio.get_running_loop().create_future()
 
@@ -242,10 +245,11 @@ class Recoveries:
             if (guard := node.lease.guard()) is None or guard.token != recovery.fencing_token:
                 raise JournalUnavailable("the lease has just ended")
             node.state.note_record(await node.consensus.register(recovery, recovery.steps, NO_BLOCK, 0))
+            prepared = await self._prepare_adopted(recovery, guard)
             entry = await node.publish(str(new_uuid()), guard.token, primary, recovery.recovery_id, notes)
             if not result.done():
                 result.set_result(None)
-            ended = replace(recovery, state=RecoveryState.SUCCEEDED, epoch=entry.epoch, end_time=utc_now())
+            ended = replace(prepared, state=RecoveryState.SUCCEEDED, epoch=entry.epoch, end_time=utc_now())
             outcome = f"{entry.endpoint} is the primary of epoch {entry.epoch}"
             step = Step(
                 0, StepKind.PUBLISH, entry.endpoint, state=StepState.DONE, start_time=utc_now(), outcome=outcome
@@ -258,6 +262,18 @@ class Recoveries:
         task = self._working[recovery.cluster_id]
         await result
         await asyncio.wait([task], timeout=HOUSEKEEPING_S)
+
+    async def _prepare_adopted(self, recovery: Recovery, guard: LeaseGuard) -> Recovery:
+        """Return an adoption with the steps that precede its publication; if one fails, close it and refuse it."""
+        node = self._node
+        cluster = node.policies.cluster(recovery.cluster_id, node.state.snapshot)
+        machine = RecoveryMachine(recovery, node.apply_timeout, cluster, procedure=wait_before_publication)
+        runner = RecoveryRunner(node, machine, guard)
+        await runner.perform(runner.start())
+        if runner.recovery.state is not RecoveryState.RUNNING:
+            node.state.note_record(await runner.close())
+            raise DeclarationRefused(runner.recovery.error)
+        return runner.recovery
 
     async def _end_attachment(self, failover: Recovery) -> None:
         """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""

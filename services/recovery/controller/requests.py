@@ -280,8 +280,9 @@ class Requests:
             return known
         self._node.require_may_act()
         epoch = self._require_epoch(cluster or str(instance), expected.epoch)
-        server = self._instance(instance)
-        await self._wait_for_durability(self._state.cluster_of(cluster) or server.cluster_id, server.key)
+        server, deadline_s = self._instance(instance), monotonic_s() + HOUSEKEEPING_S
+        await self._wait_for_durability(self._state.cluster_of(cluster) or server.cluster_id, server.key, deadline_s)
+        wait_s = deadline_s - monotonic_s()
         planned = await self.plan_rebuild(instance, cluster, primary_donor=primary_donor)
         if planned.refusal is not None:
             raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
@@ -290,13 +291,12 @@ class Requests:
         recovery = requested_attachment(
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )
-        return await self._start(
-            replace(recovery, options=RecoveryOptions(primary_donor=True)) if primary_donor else recovery, epoch
-        )
+        if primary_donor:
+            recovery = replace(recovery, options=RecoveryOptions(primary_donor=True))
+        return await self._start(recovery, epoch, wait_s)
 
-    async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey) -> None:
+    async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey, deadline_s: float) -> None:
         """Give a due reconciliation a moment to run: it would cancel the copy, which has deleted the data by then."""
-        deadline_s = monotonic_s() + HOUSEKEEPING_S
         while monotonic_s() < deadline_s and (record := self._state.primaries.get(cluster_id)) is not None:
             known = self._node.situation(record.endpoint, automatic=True)
             if not outranks_copy(known, copied) or self._policies.why_not_reconciled(known.primary):
@@ -384,9 +384,9 @@ class Requests:
         except LeaseLost as error:
             raise DependencyUnavailable("recovery", str(error)) from None
 
-    async def _start(self, recovery: Recovery, epoch: int) -> Recovery:
+    async def _start(self, recovery: Recovery, epoch: int, wait_s: float = HOUSEKEEPING_S) -> Recovery:
         self._policies.require(recovery.cluster_id, recovery.failed)
-        return await self._recoveries.request(replace(recovery, expected_epoch=epoch))
+        return await self._recoveries.request(replace(recovery, expected_epoch=epoch), wait_s=wait_s)
 
     def _recoverable(self, failed: InstanceKey) -> Finding:
         finding = self._state.findings.get(failed)

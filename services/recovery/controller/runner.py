@@ -217,6 +217,10 @@ class RecoveryRunner:
     def conclude(self, published: Step) -> Actions:
         """Return the actions for a promotion that was published without its procedure: only its hooks and stores."""
         self._machine.run.record(published)
+        return self.start()
+
+    def start(self) -> Actions:
+        """Return the first actions of a recovery that the caller has registered."""
         return self._machine.start(self._newest.snapshot(), self._now())
 
     def _affected(self, snapshot: TopologySnapshot) -> tuple[Instance, ...]:
@@ -229,10 +233,15 @@ class RecoveryRunner:
         )
 
     async def finish(self, actions: Actions) -> JournalRecord:
-        """Run the recovery to its end, beginning with these actions; return its closed record.
+        """Run the recovery to its end, and return its closed record; raises like `perform`."""
+        await self.perform(actions)
+        return await self.close()
+
+    async def perform(self, actions: Actions) -> None:
+        """Run these actions and all that follow from them. The record stays open.
 
         Raises:
-            LeaseLost: It was interrupted; the record stays open.
+            LeaseLost: It was interrupted.
             DomainError, JournalRefused: The same, because the journal refused a write.
         """
         stopped: Exception | None = None
@@ -259,6 +268,9 @@ class RecoveryRunner:
                 self._rollback.set_exception(LeaseLost("the recovery ended before it could be cancelled"))
         if stopped is not None:  # Before Python 3.11.4, `except*` wraps what its block raises in another group.
             raise stopped
+
+    async def close(self) -> JournalRecord:
+        """Close the record of a recovery that has ended, and return it; raises like `perform`."""
         recovery = self._machine.recovery
         notes = notes_of_end(self._record_of_cluster, self._machine.run)
         record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))

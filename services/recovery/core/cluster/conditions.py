@@ -14,12 +14,13 @@ from services.recovery.core.cluster.record import PASSING_CAUSES, StopCause
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.durability import awaited_servers
+from services.recovery.core.safety.durability import awaited_servers, before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.mysql.extra_transactions import Same, Unknown, compare
+from services.shared.registry.durability import never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.process import ProcessMatch, match_process
@@ -241,6 +242,13 @@ def is_followed_by_primary(member: Member, known: DecisionInput) -> bool:
     primary = known.primary
     follows = primary.is_read_only and primary.replicates and member.key in primary.sources and not member.sources
     return follows and isinstance(primary.compared_with(member), Same) and not known.cluster.is_paused(known.now)
+
+
+def waits_as_required(member: Member, known: DecisionInput) -> bool:
+    """Its commits wait for replicas without a fallback, or a promotion would not enable that wait either."""
+    assert member.reading is not None
+    is_required = before_writes(known.situation(known.primary.key), member.reading)
+    return not is_required or never_falls_back(member.reading.semi_sync)
 
 
 def may_write_by_design(member: Member, known: DecisionInput) -> bool:

@@ -68,8 +68,8 @@ RESPONDS, ANY = SAME + UNCONFIRMED + NEW_PROCESS, tuple(State)
 PUBLICATIONS: Final[Sequence[Rule[None]]] = (
     Rule(Row.WATCHED, REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.primary_is_abandoned], None),
     Rule(Row.ELECTED, OTHERS, RESPONDS, [it.is_in_group_of_primary], None),
-    Rule(Row.SWITCHED_BY_HAND, REPLICAS, SAME, [it.is_followed_by_primary], None),
-    Rule(Row.CONTEST_ENDED, CONTENDERS, RESPONDS, [it.is_followed_by_primary], None),
+    Rule(Row.SWITCHED_BY_HAND, REPLICAS, SAME, [it.is_followed_by_primary, it.waits_as_required], None),
+    Rule(Row.CONTEST_ENDED, CONTENDERS, RESPONDS, [it.is_followed_by_primary, it.waits_as_required], None),
 )
 """The only writer is published without a procedure where others have done all that a procedure would do."""
 

@@ -122,6 +122,7 @@ class RecoveryMachine:
         *,
         has_agent: bool = False,
         asks_for_rewinds: bool = False,
+        procedure: Callable[[Run], Procedure[None]] | None = None,
     ) -> None:
         """Continue from the current state of a recovery.
 
@@ -130,6 +131,7 @@ class RecoveryMachine:
             cluster: As it is now; None: one without a record, and with the default policy.
             has_agent: See `Situation`.
             asks_for_rewinds: See `Run`.
+            procedure: Only this part of the recovery is run; None: the whole procedure of its kind.
         """
         self.run = Run(recovery, cluster or Cluster(recovery.cluster_id), apply_timeout)
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
@@ -138,7 +140,7 @@ class RecoveryMachine:
         self.run.has_routers = side_effects.has_routers
         self._side_effects = SideEffectSchedule(self.run, side_effects)
         self._late_fences = LateFences(self.run)
-        self._procedure = self._with_hooks()
+        self._procedure = self._with_hooks(procedure or PROCEDURES[recovery.kind])
         self._running: dict[int, Command] = {}
         self._started: list[Command] = []
         self._awaited: list[Command] | None = None
@@ -328,12 +330,12 @@ class RecoveryMachine:
 
     # From the procedure to commands.
 
-    def _with_hooks(self) -> Procedure[None]:
+    def _with_hooks(self, procedure: Callable[[Run], Procedure[None]]) -> Procedure[None]:
         run = self.run
         try:
             if self.recovery.state is RecoveryState.RUNNING:
                 yield from self._one_by_one(self._side_effects.before())
-                yield from PROCEDURES[self.recovery.kind](run)
+                yield from procedure(run)
         except Abort as abort:
             run.abort = run.abort or abort
             run.end(RecoveryState.CANCELLED if self.recovery.cancelled_by else RecoveryState.FAILED, str(abort))

@@ -17,7 +17,7 @@ from services.recovery.core.safety.durability import before_writes, desired, enf
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.command import GuardResult, StepResult
 from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
 from services.recovery.core.steps.detach import detach_step
 from services.recovery.core.steps.fence import final_fence_step
@@ -126,6 +126,26 @@ def _attainable(run: Run, wait: SetSemiSync) -> SetSemiSync:
     return altered(wait, replica_count=max(1, min(wait.replica_count or 1, _acknowledging_count(run))))
 
 
+def wait_before_publication(run: Run) -> Procedure[None]:
+    """Under strict durability, enable the wait for replicas unless the promotion has: a declared one sent nothing.
+
+    If the mode forbids changes there, its settings are left to the operator.
+
+    Raises:
+        Abort: Its commits may not wait, so it must not be published.
+    """
+    successor, promote = run.successor, run.recovery.last_step(StepKind.PROMOTE)
+    assert promote is not None
+    if promote.operations_of(SetSemiSync) or run.is_done(StepKind.SEMI_SYNC, successor.key):
+        return
+    # No replica is re-pointed to it, so the wait counts only on those that are already below it.
+    if wait := before_writes(replace(run.situation(), failed=successor.key), successor):
+        result = yield from execute(step_on(successor, StepKind.SEMI_SYNC, wait))
+        if not result.done and not isinstance(result, GuardResult):
+            problem = f"durability is strict, and its wait for replicas could not be enabled: {result.error}"
+            raise Abort(f"{successor.key} was not published: {problem}")
+
+
 def as_replica(run: Run, step: Step) -> Step:
     """Return a re-point or an attachment that first gives its server the settings of a replica of the new primary."""
     assert step.instance is not None
@@ -225,6 +245,9 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
     """Publish the new primary, make the other servers its replicas, and return whether its commits complete.
 
     A replica that cannot be re-pointed is recorded as lost, and the recovery continues.
+
+    Raises:
+        Abort: See `wait_before_publication`.
     """
     successor, old_primary = run.successor.key, run.recovery.failed
 
@@ -238,6 +261,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
     beside = upstreams if is_detached else []
 
     if not run.is_done(StepKind.PUBLISH):
+        yield from wait_before_publication(run)
         # Under strict durability, no commit completes before a replica is re-pointed.
         repoints = [_repoint_step(run, key) for key in first if not _needs_relay_log(run, key)]
         published = yield from execute(Step(0, StepKind.PUBLISH, successor), then=[*repoints, *beside])
