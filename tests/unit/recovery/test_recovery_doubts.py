@@ -19,12 +19,13 @@ from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState, RivalTransactions
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
-from services.recovery.core.procedures.failover import plan_failover
+from services.recovery.core.procedures.failover import plan_adoption, plan_failover
 from services.recovery.core.procedures.rejoin import plan_rejoin
 from services.recovery.core.procedures.reopen import plan_writable
 from services.recovery.core.safety.loss import actual_loss, corrected, with_actual_loss
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
+from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.role import Role
 from services.shared.topology.server import MariadbGtidState, ServerSettings
@@ -119,6 +120,28 @@ def test_adoption_of_a_marked_member_has_an_unknown_loss(mark: dict[str, Any], l
 def test_adoption_in_place_of_a_forked_primary_has_an_unknown_loss(forked: bool, state: LossState) -> None:
     old = primary(reading=READ, read_only=True, executed_gtid_set=gtids(100))
     assert adoption(marked(old, forked=forked), [old, PROMOTED], PROMOTED).loss.state is state
+
+
+@pytest.mark.parametrize(
+    ("writer", "other", "automatic", "is_promoted"),
+    [
+        pytest.param(replace(A, read_only=False), B, True, False, id="beside an unfiltered replica"),
+        pytest.param(replace(A, read_only=False), B, False, True, id="by request"),
+        pytest.param(replace(A, read_only=False), replace(B, reading=UNREADABLE), True, True, id="no other is left"),
+        pytest.param(PROMOTED, B, True, True, id="without its channel"),
+    ],
+)
+def test_filtered_replica_is_not_chosen_by_making_it_writable(
+    writer: Instance, other: Instance, automatic: bool, is_promoted: bool
+) -> None:
+    unfiltered = replace(other.channels[0], settings=ChannelSettings(filters=ReplicationFilters()))
+    cluster = cluster_of(primary(), writer, replace(other, channels=(unfiltered,)), record=marked(A, filtered=True))
+    situation = Situation(cluster, P, NOW, target=A.key, automatic=automatic)
+    plan = plan_adoption(replace(situation, made_writable=frozenset({A.key})))
+    assert plan is not None
+    assert plan.successor == (A.key if is_promoted else None)
+    if not is_promoted:  # Nor is it made read-only, and then promoted as the target.
+        assert plan_failover(situation).successor is None
 
 
 def test_unverified_member_is_the_last_choice_of_a_failover() -> None:

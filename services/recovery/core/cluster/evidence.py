@@ -99,7 +99,8 @@ def ahead_of(promoted: Member, known: DecisionInput) -> list[Member]:
     """Return the members that could be the primary instead of a promoted one, and have what its adoption would lose."""
     if promoted.reading is None:
         return []
-    cluster, holders = known.cluster, abandoned(known.situation(known.primary.key), promoted.reading)
+    cluster, situation = known.cluster, known.situation(known.primary.key)
+    holders = {*abandoned(situation, promoted.reading), *situation.unfiltered_alternatives(promoted.reading)}
     return [
         member
         for member in cluster.with_role(Role.PRIMARY, Role.REPLICA, Role.LEFT)

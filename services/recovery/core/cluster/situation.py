@@ -300,6 +300,22 @@ class Situation:
         )
         return is_stopped and own_transactions(server, self.primary) != Same()
 
+    def unfiltered_alternatives(self, writer: Instance) -> list[InstanceKey]:
+        """Return the servers that could be the primary instead of a filtered replica that was made writable.
+
+        They have rows that it lacks, whatever the GTIDs show. The result is empty for a server without a channel: only
+        a complete promotion shows that an operator has chosen it.
+        """
+        if not (writer.channels_in_use and self.cluster.is_filtered(writer)):
+            return []
+        candidates = (replica for replica in self.direct_replicas if not self.cluster.banned(replica))
+        return [
+            server.key
+            for server in (*candidates, self.primary)
+            if server.reading.last_check_valid and not (server.stalled or self.cluster.is_forked(server))
+            if self.cluster.is_filtered(server) is False
+        ]
+
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:
         return tuple(map(self._unreadable_if_excluded, self.snapshot.direct_replicas(self.failed)))

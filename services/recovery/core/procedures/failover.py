@@ -417,7 +417,14 @@ def _why_not_adopted(situation: Situation, writer: Instance) -> str:
     if not applied_all(writer, situation.failed):
         return f"{writer.key} may not have applied its relay log"
     banned = situation.cluster.banned(writer)
-    return banned and f"{writer.key} is never promoted: {banned}"
+    return f"{writer.key} is never promoted: {banned}" if banned else _why_needs_consent(situation, writer)
+
+
+def _why_needs_consent(situation: Situation, writer: Instance) -> str:
+    """Return why a replica that was made writable becomes the primary only by request; empty if it needs none."""
+    if situation.automatic and (alternatives := situation.unfiltered_alternatives(writer)):
+        return f"{alternatives[0]} has the changes that replication filters have excluded on {writer.key}"
+    return ""
 
 
 def _to_target(situation: Situation, choice: Choice, best: Outcome, target: InstanceKey) -> Plan:
@@ -429,6 +436,8 @@ def _to_target(situation: Situation, choice: Choice, best: Outcome, target: Inst
     if banned := why_banned(named, situation.cluster):
         reason = f"{target} is never promoted: {banned[1]}"
         return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_BANNED, reason)
+    if target == situation.claimed and (reason := _why_needs_consent(situation, named)):
+        return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
     wanted = outcome(choice.replica_set, named)
     obstacle = _why_not_instead(choice, wanted, best)
     if not obstacle:
