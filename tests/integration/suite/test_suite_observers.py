@@ -83,10 +83,16 @@ async def nobody_acts_and_all_say_why(
         assert await node.recoveries() == []
     assert await leader.recoveries() == []
     assert await writable(tuple(fleet)) == [fleet.primary]
-    attempts = await leader.recovery.ListAttempts(recovery_pb2.ListAttemptsRequest(), timeout=5)
-    assert ("dead-primary", "OBSERVERS", False) in {
-        (each.what, each.refusal, each.HasField("end_time")) for each in attempts.attempts
-    }
+
+    async def is_recorded() -> bool:
+        """A replica that misses a probe changes the kind of the finding for a moment."""
+        attempts = await leader.recovery.ListAttempts(recovery_pb2.ListAttemptsRequest(), timeout=5)
+        assert ("dead-primary", "OBSERVERS", False) in {
+            (each.what, each.refusal, each.HasField("end_time")) for each in attempts.attempts
+        }
+        return True
+
+    await eventually(is_recorded, within=30, message=suite.logs)
 
 
 async def policy_lets_it_act(suite: Suite, fleet: Fleet, leader: SuiteNode) -> None:
