@@ -10,7 +10,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.loss import actual_loss
 from services.recovery.core.steps.catalogue import as_command
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.fence import FenceResult, fence_step
+from services.recovery.core.steps.fence import FenceResult, fence_step, is_held_up_by_own_commits
 from services.recovery.core.steps.operations import SetReadOnly, dialect_of
 from services.recovery.core.steps.verify import verify_step
 from services.shared.topology.role import Role
@@ -38,7 +38,9 @@ def _set_read_only(run: Run) -> Procedure[bool]:
 
 
 def fence(run: Run) -> Procedure[FenceResult]:
-    fenced = yield from execute(fence_step(run.old_primary))
+    server = run.old_primary
+    has_tried = run.recovery.last_step(StepKind.MAKE_READ_ONLY) is not None
+    fenced = yield from execute(fence_step(server, is_held_up=has_tried and is_held_up_by_own_commits(server)))
     if not isinstance(fenced, FenceResult) or not fenced.done:
         raise Abort(f"it was not made read-only: {fenced.error or fenced.outcome}")
     return fenced

@@ -20,7 +20,7 @@ from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.command import GuardResult, StepResult
 from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
 from services.recovery.core.steps.detach import detach_step
-from services.recovery.core.steps.fence import final_fence_step
+from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
 from services.recovery.core.steps.operations import (
     EnableEvent,
     Operations,
@@ -51,9 +51,10 @@ connects to a host that has vanished (`slave_net_timeout`)."""
 def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedure[None]:
     """Fence the members whose role forbids writes, and make replicas read-only that merely lack the setting.
 
-    Any other server that acts as a primary is left to the guard, because an operator may have promoted it.
+    Any other server that acts as a primary is left to the guard, because an operator may have promoted it. A replica
+    is fenced after all if `read_only` has waited behind commits that no replica of its own will acknowledge.
     """
-    situation, steps = run.situation(), []
+    situation, steps, replicas = run.situation(), [], []
     for writer in possible_writers(situation, besides):
         server = run.server(writer.instance)
         if writer.waiver is not None or server.key == situation.failed or not server.takes_writes:
@@ -62,7 +63,10 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
             steps.append(final_fence_step(server))
         elif not situation.acts_as_primary(server):
             steps.append(step_on(server, StepKind.MAKE_READ_ONLY, [_refuse_writes(server)]))
+            replicas.append(server.key)
     yield Together(steps)
+    if held_up := [server for server in map(run.server, replicas) if is_held_up_by_own_commits(server)]:
+        yield Together([final_fence_step(server, is_held_up=True) for server in held_up])
 
 
 def _refuse_writes(replica: Instance) -> SetReadOnly:

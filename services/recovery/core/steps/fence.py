@@ -100,19 +100,26 @@ class FenceResult(StepResult):
     locked_out: bool = False
 
 
-def fence_step(failed: Instance) -> Step:
-    operations = fence_operations(failed)
+def fence_step(failed: Instance, *, is_held_up: bool = False) -> Step:
+    """Return the fence of a server; `is_held_up`: setting only `read_only` has just failed there."""
+    operations = fence_operations(failed, is_held_up=is_held_up)
     if failed.stalled:  # The rest is sent only if its disk works again, and must then be undone too.
         operations = tuple(dict.fromkeys((*_lock_out_stalled(failed), *operations)))
     return step_on(failed, StepKind.FENCE, operations, reversible=failed.read_only is False)
 
 
-def final_fence_step(server: Instance) -> Step:
+def final_fence_step(server: Instance, *, is_held_up: bool = False) -> Step:
     """Return the fence of a server that must stay read-only, also if the recovery is rolled back."""
-    return replace(fence_step(server), undo=())
+    return replace(fence_step(server, is_held_up=is_held_up), undo=())
 
 
-def fence_operations(instance: Instance) -> Operations:
+def is_held_up_by_own_commits(server: Instance) -> bool:
+    """Return whether a server is writable, and its commits wait for replicas that it lacks; `read_only` waits too."""
+    waits = server.semi_sync.lacks_replicas and server.semi_sync.source_status is not False
+    return server.reading.last_check_valid and server.writable and waits
+
+
+def fence_operations(instance: Instance, *, is_held_up: bool = False) -> Operations:
     """Return the operations of a fence: no account can write, and no waiting commit is acknowledged to its client.
 
     A semi-synchronous MySQL primary without replicas acknowledges its commits at its timeout, and `super_read_only`
@@ -125,11 +132,11 @@ def fence_operations(instance: Instance) -> Operations:
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
         applies = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not applies)
-        # An applier may wait for replicas that have left, and `read_only` for it. An earlier attempt has then
-        # locked out the clients, so the end of the wait acknowledges nothing to them.
-        is_held_up = instance.is_partly_fenced and instance.semi_sync.source_enabled
+        # An applier may wait for replicas that have left, and `read_only` for it. Once an attempt has failed, that
+        # wait is ended. The clients are locked out first, so it acknowledges nothing to them.
+        waits = (is_held_up or instance.is_partly_fenced) and instance.semi_sync.source_enabled
         end_of_wait = RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False)
-        release = end_of_wait if is_held_up and (applies or instance.upstreams) else ()
+        release = end_of_wait if waits and (applies or instance.upstreams) else ()
         return (*release, *refusal, *((KeepReadLock(),) if needs_lock else ()))
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()
