@@ -17,7 +17,7 @@ class Promotions:
     """The two guards, the rescue, and the parts of the policy that concern the successor.
 
     Attributes:
-        unpublished: Servers that primacy has made writable, until the published primary admits applications again.
+        unpublished: Servers that primacy has made writable, until the published primary responds and is open again.
     """
 
     def __init__(self, truth: Truth) -> None:
@@ -30,7 +30,8 @@ class Promotions:
 
     def observe(self, cluster: Cluster) -> None:
         primary = cluster.published
-        if primary is not None and primary.runs and primary.admits(Account.APPLICATION):
+        is_open = primary is not None and primary.runs and primary.admits(Account.APPLICATION)
+        if primary is not None and is_open and not self._truth.is_silent(primary):
             self.unpublished.difference_update(cluster.members)
         for member in cluster.members:
             if member.runs and member not in cluster.touched and not member.channel.is_stuck:
