@@ -24,7 +24,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.servers.inventory import Table
 from services.recovery.core.servers.positions import by_position
@@ -567,7 +567,9 @@ def _require_new_privileges(session: Session, refusal: MysqlError | None) -> Non
 
 def _is_waited_for(command: Command) -> bool:
     """Return whether a failover waits for this fence; a fence in parallel to other steps may take longer."""
-    is_alive = command.instance is not None and command.instance.stalled  # It must not be given up after 100 ms.
+    # Such a server must not be given up after 100 ms. A fence of its own is for one that was seen to take writes.
+    is_stalled = command.instance is not None and command.instance.stalled
+    is_alive = is_stalled or command.recovery.kind is RecoveryKind.FORMER_PRIMARY
     return isinstance(command, FenceCommand) and command.urgent and not is_alive
 
 
