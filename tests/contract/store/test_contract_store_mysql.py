@@ -107,7 +107,7 @@ def test_members_of_two_groups_share_a_server(schema: Database, tmp_path: Path) 
 async def test_server_is_named_so_that_it_can_be_told_from_those_the_suite_manages(
     schema: Database, tmp_path: Path
 ) -> None:
-    """14.3: the recovery beside the member compares, and has another member lead."""
+    """The recovery beside the member compares, and has another member lead."""
     (row,) = schema.query("SELECT @@server_uuid")
     async with consensus_group(tmp_path, size=1, extra={"store_stall": "60s"}) as group:
         (member,) = group.members
