@@ -184,6 +184,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         _check_time(note.next_try_time.seconds, "notes.next_try_time")
         text_from_request(note.failed_kind, "notes.failed_kind", required=False)
         text_from_request(note.stop_cause, "notes.stop_cause", required=False)
+        text_from_request(note.uncompared_copy, "notes.uncompared_copy", required=False)
         _data_from_request(note.acknowledged + note.errant, "notes.errant")
         text_from_request(note.subcluster, "notes.subcluster", required=False)
         text_from_request(note.rewound, "notes.rewound", required=False)

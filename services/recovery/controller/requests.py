@@ -71,7 +71,6 @@ from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 _RECONCILIATION_S: Final = 3.0
@@ -336,12 +335,6 @@ class Requests:
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""
         server, cluster = situation.failed, situation.cluster
-        if situation.kind is RecoveryKind.REJOIN and cluster.role_of(server) is Role.COPYING:
-            reason = (  # Its GTIDs prove nothing about its tables.
-                f"a copy to {server} was not completed: `primacy server rebuild {server}`;"
-                " if you have restored it since, start its replication by SQL"
-            )
-            return refused(situation, (), PlanRefusal.VETO, reason)
         listed = cluster.record
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
         snapshot = situation.snapshot

@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.cluster.record import CopyMethod
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import tail_export_command
@@ -24,7 +25,13 @@ from services.recovery.core.servers.inventory import (
 )
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
-from services.recovery.core.steps.rebuild import CompareCommand, ExportCommand, InventoryResult, PrepareCommand
+from services.recovery.core.steps.rebuild import (
+    CompareCommand,
+    ExportCommand,
+    FaultyCopy,
+    InventoryResult,
+    PrepareCommand,
+)
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.attach import channel_to_copy
 from services.recovery.execute.session import Session
@@ -73,10 +80,10 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
     if donor is None:
         with work.reader(command.step.source) as session:
             donor = _inventory(work, session)
-    copy, step = _inventory(work, work.session), command.recovery.begun_copy
+    copy = _inventory(work, work.session)
     scope = work.session.servers().scope_argument(command.recovery.cluster_id)
-    if step is not None and not step.subject and (reason := why_not_cloned(copy.engines, scope)):
-        return work.failed(reason)  # They were created during the clone.
+    if command.method is CopyMethod.CLONE and (reason := why_not_cloned(copy.engines, scope)):
+        return FaultyCopy(work.number, StepState.FAILED, error=reason)  # They were created during the clone.
 
     faults, doubt = [with_parents(fault, work.session.referenced_tables) for fault in differences(copy, donor)], ""
     work.session.progress = f"reading the binary log of {command.successor}"
@@ -84,11 +91,12 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
         try:
             with closing(work.adapter.table_changes(command.successor, since, until, work.guard.wait_on)) as changes:
                 faults = unexplained(faults, changes, are_newer=are_newer)
-        except ExportFailed as error:
-            doubt = f" (the transactions between the two could not be read: {error})"
+        except ExportFailed as unread:
+            doubt = f" (the transactions between the two could not be read: {unread})"
     if faults:
         listing = listed([fault.text for fault in faults])
-        return work.failed(f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}")
+        error = f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}"
+        return FaultyCopy(work.number, StepState.FAILED, error=error)
     volatile = volatile_tables(copy.engines)
     note = f"; MEMORY tables were not compared, and a restart empties them: {listed(volatile)}" if volatile else ""
     return work.done(f"it has the tables of {command.step.source}{note}")

@@ -441,6 +441,38 @@ async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_pa
             await operator.await_roles("{p}", {"p": "primary", "r": "replica"})
 
 
+@pytest.mark.mariadb
+async def test_complete_copy_of_an_interrupted_rebuild_is_compared_and_attached(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        (_, r) = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+        account = f"ALTER USER {fleet.credentials.management.user} ACCOUNT"
+        damage = [f"{account} LOCK", "TRUNCATE app.writes"]
+        async with managed(fleet, tmp_path, damage=damage) as suite:
+            operator = Operator(suite, fleet)
+
+            async def interrupt_rebuild() -> None:
+                await operator.run("server rebuild {r}", code=1)
+                error = (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
+                assert "its copy is complete" in error
+                await r.execute("SET SESSION TRANSACTION READ WRITE", "SET sql_log_bin = 0", f"{account} UNLOCK")
+
+            async def is_found_faulty() -> bool:
+                recoveries = await suite.node(1).recoveries()
+                return any("app.writes is empty" in recovery.error for recovery in recoveries)
+
+            await interrupt_rebuild()
+            await eventually(is_found_faulty, within=60, message=suite.logs)
+            assert "was not completed" in (await run(suite, f"server rejoin {r.endpoint}")).err
+            assert not await r.query("SHOW ALL SLAVES STATUS")
+
+            damage.pop()
+            await interrupt_rebuild()
+            await operator.await_roles("{p}", {"p": "primary", "r": "replica"})
+            steps = (await newest(suite, pb.RECOVERY_KIND_REJOIN)).steps
+            assert any(step.kind == pb.STEP_KIND_COMPARE for step in steps)
+            assert await has_rows(r, 1)
+
+
 async def _are_published(suite: Suite, count: int) -> bool:
     return len(await suite.node(1).primaries()) == count
 

@@ -199,6 +199,13 @@ def test_restore_keeps_only_the_roles_that_keep_a_server_from_taking_writes() ->
     assert set(group.roles().values()) == {"DEPOSED", "FENCED", "DIVERGED", "COPYING"}
 
 
+def test_restore_does_not_vouch_for_a_copy() -> None:
+    group = Group(member("a", Role.COPYING, uncompared_copy="clone"))
+    assert [server.uncompared_copy for server in group.machine.clusters.get("c1").members] == ["clone", ""]
+    group.machine = restored(group.machine, 2, 5_000)
+    assert [server.uncompared_copy for server in group.machine.clusters.get("c1").members] == [""]
+
+
 def test_acknowledgement_of_a_recovery_ends_the_back_off_of_its_server() -> None:
     waiting = {"failures": 3, "next_try_ms": 9_000, "failed_kind": "rejoin"}
     group = Group(member("a", Role.LEFT, **waiting), member("b", Role.LEFT, **waiting))

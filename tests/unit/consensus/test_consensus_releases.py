@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "e46ff20bee985df8ec095610fca4e9a4"
+DIGEST = "c3a11928477b44a82bfee77015ca7d32"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -18,6 +18,7 @@ from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, as_primary,
 from services.recovery.core.cluster.record import (
     Closure,
     ClusterRecord,
+    CopyMethod,
     MemberRecord,
     Pause,
     ReplacedPrimary,
@@ -692,6 +693,7 @@ WAITED = AcknowledgedTransactions(
     AcknowledgedState.BOUNDED, gtids(100), UNTIL_ACKNOWLEDGED, log_position=BinlogPosition("binlog.000001", 4)
 )
 STARTING: dict[str, Any] = {"record": recorded(Role.DEPOSED, a={"acknowledged": WAITED}), "tail": f"{A.server_uuid}:1"}
+COPIED = {"uncompared_copy": CopyMethod.CLONE}
 BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
     "its rewind is not checked, and it is attached by hand": (
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
@@ -858,6 +860,20 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "restarts with only read_only after its fence": (
         (UP, UNBOUND), {"record": recorded(Role.DIVERGED, a={"fenced_process": PROCESS})}, Row.FENCE_ENDED, FENCE,
+    ),
+    "its rebuild was interrupted after the copy": (
+        (UP, DETACHED), {"record": recorded(Role.COPYING, a=COPIED)}, Row.COPY_COMPLETE, RecoveryKind.REJOIN,
+    ),
+    "the same, from a donor that had more than the primary": (
+        (UP, replace(replica("a", 101), channels=())), {"record": recorded(Role.COPYING, a=COPIED)},
+        Row.NEEDS_REBUILD, {},
+    ),
+    "the same, and it has skipped a write since": (
+        (UP, DETACHED), {"record": recorded(Role.COPYING, a={**COPIED, "skipped": "0-1-32"})}, Row.NEEDS_REBUILD, {},
+    ),
+    "the same, and a primary that does not flush restarts": (
+        (replace(UP, settings=UNFLUSHED, **RESTARTED), DETACHED), {"record": recorded(Role.COPYING, a=COPIED)},
+        Row.COPY_OUTDATED, {"p": Role.PRIMARY, "a": Role.COPYING},
     ),
     "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip

@@ -1,4 +1,4 @@
-"""What the record keeps of a failover or a switchover that has promoted no server."""
+"""What the record keeps of a procedure that has not reached its end."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.cluster.notes import notes_of_end, notes_of_steps
+from services.recovery.core.cluster.record import CopyMethod, MemberRecord
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
@@ -17,6 +18,7 @@ from services.recovery.core.steps.demote import demote_step
 from services.recovery.core.steps.freeze import FreezeCommand, freeze_steps
 from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.steps.promote import promote_step
+from services.recovery.core.steps.rebuild import CompareCommand, FaultyCopy
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import (
     CLUSTER,
@@ -94,6 +96,40 @@ def test_privileged_clients_are_recorded_until_a_rebuild(
     members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
 
     assert members[A.key].has_privileged_clients == expected
+
+
+COPY = Step(0, StepKind.COPY, A.key, subject="backup", state=StepState.DONE)
+COMPARISON = CompareCommand(Step(0, StepKind.COMPARE, A.key))
+PASSED = COMPARISON.ended(StepResult(0, StepState.DONE), NOW)
+PREVENTED = COMPARISON.ended(StepResult(0, StepState.FAILED, error="the donor does not respond"), NOW)
+FAULTY = COMPARISON.ended(FaultyCopy(0, StepState.FAILED, error="a table is missing"), NOW)
+
+COPIES: dict[str, tuple[tuple[Step, ...], tuple[Role, CopyMethod | None, bool]]] = {
+    "interrupted": ((replace(COPY, state=StepState.FAILED),), (Role.COPYING, None, True)),
+    "not begun": ((replace(COPY, state=StepState.SKIPPED),), (Role.COPYING, CopyMethod.CLONE, True)),
+    "complete": ((COPY,), (Role.COPYING, CopyMethod.HOOK, False)),
+    "its comparison was prevented": ((COPY, PREVENTED), (Role.COPYING, CopyMethod.HOOK, False)),
+    "faulty": ((COPY, FAULTY), (Role.COPYING, None, True)),
+    "compared": ((COPY, PASSED), (Role.LEFT, None, False)),
+    "the earlier copy is faulty": ((FAULTY,), (Role.COPYING, None, True)),
+    "a mark since the earlier copy stays": ((PASSED,), (Role.LEFT, None, True)),
+}
+
+
+@pytest.mark.parametrize(("steps", "expected"), COPIES.values(), ids=COPIES)
+def test_record_shows_how_far_a_copy_is(
+    steps: tuple[Step, ...], expected: tuple[Role, CopyMethod | None, bool]
+) -> None:
+    copied = MemberRecord(A.server_uuid, A.key, Role.COPYING, unverified=True, uncompared_copy=CopyMethod.CLONE)
+    record = replace(record_of(UP), members=(*record_of(UP).members, copied))
+    cluster = cluster_of(UP, A, record=record)
+    recovery = Recovery("r", RecoveryKind.REBUILD, CLUSTER, A.key, state=RecoveryState.FAILED, successor=P, steps=steps)
+    run = Run(recovery, cluster, timedelta(seconds=1))
+    run.snapshot = cluster.snapshot
+
+    (note,) = notes_of_end(record, run)
+
+    assert (note.role, note.uncompared_copy, note.unverified) == expected
 
 
 def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:

@@ -112,7 +112,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     def restored(self) -> ClusterRecord:
         """Return what remains of the record in an outdated copy of the state."""
         members = tuple(
-            member
+            replace(member, uncompared_copy="")  # Another copy may have begun since.
             if member.role in _KEPT_BY_RESTORE
             else ClusterMember(member.server_uuid, member.endpoint, Role.LEFT, subcluster=member.subcluster)
             for member in self.members

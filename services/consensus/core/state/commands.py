@@ -228,6 +228,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     unverified: bool = False
     unverified_after: str = ""
     fenced_process: int = 0
+    uncompared_copy: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

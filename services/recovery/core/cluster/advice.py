@@ -138,8 +138,8 @@ def _of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInpu
         advice |= Advice.of(start)
     awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
     roles = {known.cluster.role_of(server.key) for server in awaited}
-    needs_copy = roles and roles <= {Role.DIVERGED, Role.COPYING}
-    repair = rehearsed.rebuild(known, awaited[0].key) if needs_copy else problem.manual
+    is_unusable = roles and roles <= {Role.DIVERGED, Role.COPYING}
+    repair = rehearsed.attachment(known, awaited[0].key) if is_unusable else problem.manual
     return advice | repair | Advice.of(rehearsed.without_durability(known))
 
 

@@ -375,6 +375,16 @@ def needs_copy(member: Member, known: DecisionInput) -> bool:
     return plan is not None and plan.refusal is not PlanRefusal.SUCCESSOR_LAGGING
 
 
+def has_complete_copy(member: Member, _: DecisionInput) -> bool:
+    """Its rebuild was interrupted after the copy, and before the comparison of its tables."""
+    return not member.record.needs_new_copy
+
+
+def keeps_its_data(member: Member, known: DecisionInput) -> bool:
+    """Its rejoin is not refused, or only until the primary has caught up."""
+    return not needs_copy(member, known)
+
+
 def rejoin_of(row: Row, member: Member, known: DecisionInput) -> Action:
     reason = f"it has the role `{member.role.value}`"
     return known.action(row, RecoveryKind.REJOIN, member.key, reason, known.primary.key)

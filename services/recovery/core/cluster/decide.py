@@ -57,7 +57,8 @@ class Rule(Generic[Effect]):
 PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
 CLAIMED, RIVAL = (Role.CLAIMED,), (Role.RIVAL,)
 DEPOSED, FENCED, DIVERGED = (Role.DEPOSED,), (Role.FENCED,), (Role.DIVERGED,)
-UNUSABLE = (Role.DIVERGED, Role.COPYING)
+COPYING = (Role.COPYING,)
+UNUSABLE = DIVERGED + COPYING
 REPLICAS, CONTENDERS = REPLICA + LEFT, CLAIMED + RIVAL
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
@@ -112,6 +113,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),
     Rule(Row.CHANNEL_LOST, REPLICA, RESTARTED, [it.has_lost_channel], Role.LEFT),
     Rule(Row.SILENT_AT_RESTART, REPLICAS, SILENT, [it.primary_stays_unflushed], do.mark_unverified),
+    Rule(Row.COPY_OUTDATED, COPYING, ANY, [it.has_complete_copy, it.primary_stays_unflushed], do.discard_copy),
     Rule(Row.RETURN_COMPARED, REPLICAS, RESPONDS, [it.awaits_comparison], do.compare_with_restart),
     Rule(
         Row.RETURN_REFUSED,
@@ -173,6 +175,7 @@ REPAIRS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.NOT_COMPARED, DEPOSED, RESPONDS, [it.is_read_only], do.fence),
     Rule(Row.CANNOT_REJOIN, FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild),
     Rule(Row.REJOIN, FENCED + LEFT, RESPONDS, [it.may_rejoin], do.rejoin),
+    Rule(Row.COPY_COMPLETE, COPYING, RESPONDS, [it.has_complete_copy, it.may_rejoin, it.keeps_its_data], do.rejoin),
     Rule(Row.AWAITED, REPLICA, RESPONDS, [it.is_awaited, it.may_rejoin, it.can_rejoin_now], do.rejoin),
     Rule(Row.STOPPED, REPLICA, SAME, [it.has_passing_stop, it.may_be_started, it.can_resume], do.start_replication),
     Rule(Row.NEEDS_BACKUP, DIVERGED, RESPONDS, [it.is_read_only, it.is_forked], do.advise_backup),

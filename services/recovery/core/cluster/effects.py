@@ -57,7 +57,7 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
 
 def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
     """Give it the role `replica`, and confirm it."""
-    return replace(confirm(member, known), role=Role.REPLICA)
+    return replace(confirm(member, known), role=Role.REPLICA, uncompared_copy=None)
 
 
 def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
@@ -138,6 +138,11 @@ def accept_skipped(member: Member, _: DecisionInput) -> MemberRecord:
 def accept_fork(member: Member, _: DecisionInput) -> MemberRecord:
     """Its data is now that of the cluster, so it is no longer forked; the members that may differ are."""
     return replace(member.record, forked=False)
+
+
+def discard_copy(member: Member, _: DecisionInput) -> MemberRecord:
+    """It needs a new copy: this one may have transactions that the primary has lost, even under the same GTIDs."""
+    return replace(member.record, uncompared_copy=None)
 
 
 def keep(member: Member, _: DecisionInput) -> MemberRecord:

@@ -20,6 +20,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.rebuild import is_judged, method_of
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import Same, Unknown, compare, skipped_writes, why_cannot_catch_up
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -90,14 +91,24 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
         member = _member(before, server)
         if member.server_uuid and member.role is not Role.PRIMARY:
             role = command_class(step).role_after(step, member.role, run.recovery)
-            is_copy = (step.kind, step.state) == (StepKind.COMPARE, StepState.DONE)
-            member = member.with_data_of_primary() if is_copy else member
+            member = _with_copy(member, run.recovery) if step.instance == run.recovery.failed else member
             if role is Role.CLAIMED:  # An adoption has the same step, for a server that is writable already.
                 member = replace(member, claimed_by_recovery=server.read_only is True)
             notes += [replace(member, role=role)] if role is not None else []
             if step.kind is StepKind.REWIND:  # The log may be cut from the intent on.
                 notes.append(replace(member, rewound=run.recovery.rewound, rewind_id=run.recovery.recovery_id))
     return notes
+
+
+def _with_copy(member: MemberRecord, recovery: Recovery) -> MemberRecord:
+    """Return the server of a recovery with how far its copy is. The marks on its data stay unless that is replaced."""
+    copy, comparison = recovery.begun_copy, recovery.last_step(StepKind.COMPARE)
+    is_faulty = comparison is not None and comparison.state is StepState.FAILED
+    if is_faulty or (copy is not None and copy.state is not StepState.DONE):
+        return replace(member, uncompared_copy=None)
+    if copy is not None:
+        member = replace(member.with_data_of_primary(), uncompared_copy=method_of(copy))
+    return replace(member, uncompared_copy=None) if is_judged(recovery) else member
 
 
 def notes_of_publication(
@@ -182,7 +193,8 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     subject = record.member_at(run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)
-        if (changed := with_back_off(_with_clients(subject, run), run.recovery, run.now)) != subject:
+        changed = with_back_off(_with_clients(_with_copy(subject, run.recovery), run), run.recovery, run.now)
+        if changed != subject:
             notes[subject.server_uuid] = changed
     return list(notes.values())
 
@@ -216,12 +228,11 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.promoted:
-        attached = subject.with_data_of_primary() if run.is_done(StepKind.COMPARE) else subject
-        yield replace(attached, role=Role.REPLICA, process=server.process, stop_cause=None)
+        yield replace(subject, role=Role.REPLICA, process=server.process, stop_cause=None)
     elif run.is_done(StepKind.COMPARE):
         # A donor can return what the copy was to remove. As `left`, the server would then be taken for a rival.
         if not server.channels_in_use and own_transactions(server, run.successor) != Same():
-            yield replace(subject.with_data_of_primary(), role=Role.DIVERGED)
+            yield replace(subject, role=Role.DIVERGED)
     elif recovery.change is not None:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.

@@ -34,6 +34,13 @@ class StopCause(enum.Enum):
 PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
 
 
+class CopyMethod(enum.Enum):
+    """How a rebuild copies the data of a donor."""
+
+    CLONE = "clone"
+    HOOK = "hook"
+
+
 @dataclass(frozen=True, slots=True)
 class MemberRecord:
     """A server in the record of a cluster, identified by its UUID.
@@ -66,6 +73,7 @@ class MemberRecord:
         unverified: It, or the primary, was silent when a primary continued after a restart; their rows may differ.
         unverified_after: Until it responds again, the GTID set with which that primary had started; empty = not known.
         fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
+        uncompared_copy: Of a `copying` member: its copy is complete, and only awaits the comparison of its tables.
     """
 
     server_uuid: str
@@ -94,12 +102,22 @@ class MemberRecord:
     unverified: bool = False
     unverified_after: str = ""
     fenced_process: int = 0
+    uncompared_copy: CopyMethod | None = None
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
         """Whether it has diverged only by transactions that no client saw committed, as of its last fence."""
         is_proven = self.errant is not None and self.errant.harmless and bool(self.errant.never_acknowledged)
         return is_proven and self.role in (Role.DIVERGED, Role.COPYING) and not self.forked
+
+    @property
+    def needs_new_copy(self) -> bool:
+        """Whether its copy was interrupted, or cannot be used."""
+        return self.role is Role.COPYING and (self.uncompared_copy is None or bool(self.skipped))
+
+    @property
+    def needs_rebuild(self) -> bool:
+        return self.role is Role.DIVERGED or self.needs_new_copy
 
     @property
     def skipped_gtids(self) -> frozenset[str]:

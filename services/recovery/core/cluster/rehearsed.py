@@ -197,10 +197,11 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     if difference is not None and difference[0] is PlanRefusal.SUCCESSOR_LAGGING:
         imported = Advice.of(WaitUntil(f"{primary.key} has imported as much"), advised.rejoin(key))
         return imported | rebuild(known, key).when("the import has ended")
-    if difference is not None or known.cluster.role_of(key) in (Role.DIVERGED, Role.COPYING):
+    record = known.cluster.record_at(key)
+    if difference is not None or (record is not None and record.needs_rebuild):
         return rebuild(known, key)
 
-    plan, record = known.rehearse(RecoveryKind.REJOIN, key, primary.key), known.cluster.record_at(key)
+    plan = known.rehearse(RecoveryKind.REJOIN, key, primary.key)
     steps = _preparations(known, server, primary, plan)
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
         steps = [ByHand("remove the cause of its failed rejoin")]

@@ -166,6 +166,8 @@ def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
     advice = rehearsed.rebuild(known, server.key)
     if server.other_server is not None:
         return f"{server.key} has returned without the data that it had as the primary", advice
+    if server.role is Role.COPYING and not server.record.needs_new_copy:
+        return f"the rebuild of {server.key} was interrupted after its copy", rehearsed.attachment(known, server.key)
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", advice
     if server.record.has_unacknowledged_surplus:

@@ -16,14 +16,13 @@ from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import Obstacle, refused
-from services.recovery.core.procedures.rejoin import attach, why_not_attach
+from services.recovery.core.procedures.rejoin import attach, compare_copy, detach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import InstallPlugin, dialect_of
-from services.recovery.core.steps.rebuild import CompareCommand, ExportCommand, InventoryResult, clone_operations
+from services.recovery.core.steps.rebuild import ExportCommand, InventoryResult, clone_operations, is_judged, method_of
 from services.recovery.core.steps.verify import verify_step
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
@@ -54,8 +53,9 @@ def rebuild(run: Run) -> Procedure[None]:
     try:
         inventory = None if run.is_done(StepKind.COPY) else (yield from _export_and_copy(run))
         yield from fence(run)
-        if not run.is_done(StepKind.COMPARE):
-            yield from _compare(run, inventory)
+        copy = run.recovery.begun_copy
+        assert copy is not None
+        yield from compare_copy(run, method_of(copy), copy.source, inventory)
         yield from require(verify_step(run.recovery.successor))
         # A backup may end with a writer that the primary no longer knows, so only a proven difference counts.
         extra = _errant(run)
@@ -72,6 +72,8 @@ def rebuild(run: Run) -> Procedure[None]:
             raise
         if run.recovery.begun_copy.subject and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
             yield from _detach_uncompared(run)
+        if run.is_done(StepKind.COPY) and not is_judged(run.recovery):
+            raise Abort(f"{abort}; its copy is complete: `primacy server rejoin {server}` compares it") from None
         state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
         raise Abort(f"{abort}; {state}`primacy server rebuild {server}` copies it again") from None
 
@@ -103,7 +105,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
         step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
         yield from require(ExportCommand(step, rewound=record.rewound, rewind_id=record.rewind_id) if record else step)
 
-    yield from _detach(run)
+    yield from detach(run)
     yield from fence(run)
     yield from require(verify_step(run.recovery.successor))
     errant = _errant(run)
@@ -117,29 +119,12 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     return inventory
 
 
-def _compare(run: Run, inventory: Inventory | None) -> Procedure[None]:
-    """Check the tables of a copy. It may have the channel of its donor, which a faulty one must not keep."""
-    copy = run.recovery.begun_copy
-    assert copy is not None
-    if run.old_primary.channels:
-        yield from _detach(run)
-        yield from fence(run)
-    step = Step(0, StepKind.COMPARE, run.recovery.failed, source=copy.source)
-    yield from require(CompareCommand(step, donor=inventory))
-
-
 def _detach_uncompared(run: Run) -> Procedure[None]:
     """Remove a channel that a failed hook has started, if possible: a server that replicates counts as repaired."""
     if run.recovery.last_step(StepKind.COMPARE) is None:
         with suppress(Abort):
             yield from fence(run)
-            yield from _detach(run)
-
-
-def _detach(run: Run) -> Procedure[None]:
-    """Remove the channels of the server: it is then no candidate of a failover, and acknowledges nothing."""
-    if operations := sequences.remove_channels(run.old_primary):
-        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
+            yield from detach(run)
 
 
 def _errant(run: Run) -> Comparison:

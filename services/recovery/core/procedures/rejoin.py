@@ -1,7 +1,8 @@
 """Attaches a server that came back to the primary, with its own data. Pure.
 
 A former primary or a lost replica becomes a replica of the current primary only if it has no errant transactions.
-Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`.
+Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`. A rejoin also
+finishes a rebuild that was interrupted after its copy.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import FORKED
+from services.recovery.core.cluster.record import CopyMethod
 from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.procedures.fence import fence_and_compare
+from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
@@ -21,14 +23,18 @@ from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.durability import awaited_servers, before_writes
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.inventory import Inventory
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
+from services.recovery.core.steps import sequences
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step
 from services.recovery.core.steps.operations import SetReadOnly
+from services.recovery.core.steps.rebuild import CompareCommand
 from services.recovery.core.steps.upstream import import_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 
@@ -47,6 +53,9 @@ def rejoin(run: Run) -> Procedure[None]:
             assert run.recovery.loss is not None
             loss = replace(run.accept(plan).loss, acknowledged=run.recovery.loss.acknowledged)
             run.update(loss=loss.with_doubt_of(run.recovery.loss))
+        if (record := run.cluster.record_at(former)) is not None and (method := record.uncompared_copy) is not None:
+            yield from compare_copy(run, method, run.successor.key)
+            plan = run.accept(_plan_of(run))  # Its channel is gone.
         yield from in_order(run, plan.steps)
     except Abort as abort:
         if not run.recovery.cancelled_by:
@@ -58,12 +67,37 @@ def attach(run: Run) -> Procedure[None]:
     yield from in_order(run, [attach_step(run.old_primary, run.successor.key)])
 
 
+def compare_copy(
+    run: Run, method: CopyMethod, source: InstanceKey | None, inventory: Inventory | None = None
+) -> Procedure[None]:
+    """Check the tables of a fenced copy. It may have the channel of its donor, which a faulty one must not keep."""
+    if run.is_done(StepKind.COMPARE):
+        return
+    if run.old_primary.channels:
+        yield from detach(run)
+        yield from fence(run)
+    step = Step(0, StepKind.COMPARE, run.recovery.failed, source=source)
+    yield from require(CompareCommand(step, method=method, donor=inventory))
+
+
+def detach(run: Run) -> Procedure[None]:
+    """Remove the channels of the server: it is then no candidate of a failover, and acknowledges nothing."""
+    if operations := sequences.remove_channels(run.old_primary):
+        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
+
+
 def _plan_of(run: Run) -> Plan:
     return plan_rejoin(run.situation(target=run.recovery.successor, extra=run.recovery.extra))
 
 
 def plan_rejoin(situation: Situation) -> Plan:
     """Plan how an instance becomes a replica of the current primary, the target of the situation."""
+    if (record := situation.cluster.record_at(situation.failed)) is not None and record.needs_new_copy:
+        reason = (  # Its GTIDs prove nothing about its tables.
+            f"a copy to {situation.failed} was not completed: `primacy server rebuild {situation.failed}`;"
+            " if you have restored it since, start its replication by SQL"
+        )
+        return refused(situation, (), PlanRefusal.VETO, reason)
     if situation.target is None:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_FOUND, "the current primary of its cluster is not known")
     server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
