@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import applied_all, channel_from, executed, unapplied, without
+from services.recovery.core.servers.positions import applied_all, channel_from, executed, received, unapplied, without
 from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import ChangeSource, SetSemiSync, StartReplica, StopReplica
-from services.recovery.core.steps.repoint import ErrantResult, RepointCommand
+from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand
 from services.recovery.execute.applier import await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
 from services.recovery.execute.privileged_clients import lock_out_on_failure, release_as_replica
 from services.recovery.execute.session import Ahead
+from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import (
     AnyWork,
     StepFailed,
@@ -37,7 +39,7 @@ from services.shared.topology.server import SemiSync
 def repoint(work: Work[RepointCommand]) -> StepResult:
     """Re-point a replica to the new primary; an old primary uses its configured channel."""
     if work.instance.key != work.command.source:
-        return _repoint_replica(work)
+        return _await_backlog(work, _repoint_replica(work))
     start = work.command.step.operations_of(StartReplica)
     extra = _errant_gtids(work)
     if extra:
@@ -98,6 +100,21 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             _end_blockers(work)
         return work.later(failed)
     return await_connected(work, successor, channel or before)
+
+
+def _await_backlog(work: Work[RepointCommand], connected: StepResult) -> StepResult:
+    """Return the result of a re-point once the replica can acknowledge commits, which is when the outage ends."""
+    backlog, successor = work.command.backlog, work.command.successor
+    if not backlog or not connected.done:
+        return connected
+    with suppress(MysqlError):  # It is re-pointed in any case.
+        for _ in polls(work.limits.connect_wait):
+            if not without(backlog, received(replica := work.read(), successor)):
+                return connected
+            if not replica.replicating:
+                break
+    outcome = f"{connected.outcome}; it may still be receiving {backlog}"
+    return BacklogResult(work.number, StepState.DONE, outcome, operations=connected.operations)
 
 
 def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new_source: InstanceKey) -> bool:

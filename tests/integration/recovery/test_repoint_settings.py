@@ -10,8 +10,9 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from services.recovery.core.model.step import StepState
+from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.operations import StopReplica
-from services.recovery.core.steps.repoint import RepointCommand, repoint_step
+from services.recovery.core.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.support.recovery.fakes import FakeLease
@@ -96,6 +97,34 @@ async def test_repoint_changes_nothing_but_the_source(lab: Lab, topology: str, f
             assert (result.state, result.outcome) == (StepState.DONE, f"replicates from {key_of(fleet['r1'])}"), result
             assert await shown(replica) == before
             assert "3.5" in str(before), "the channel was not configured"
+    finally:
+        executor.stop()
+
+
+@pytest.mark.parametrize("flavor", [pytest.param(one, marks=getattr(pytest.mark, one.value)) for one in Flavor])
+async def test_repoint_reports_a_backlog_that_has_not_arrived(lab: Lab, flavor: Flavor) -> None:
+    p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+    await p.execute("CREATE DATABASE last")
+    await fleet.caught_up()
+    for replica in fleet.replicas:
+        await replica.execute("STOP REPLICA IO_THREAD")
+    await p.execute("CREATE DATABASE backlog")
+    executor = executor_for(fleet, PATIENT)
+    try:
+        servers = (await snapshot_of(executor, tuple(fleet))).instances
+        step = repoint_step(servers[key_of(r2)], key_of(p), key_of(r1), successor=key_of(r1))
+        recovery, backlog = replace(RECOVERY, failed=key_of(p), successor=key_of(r1)), executed(servers[key_of(p)])
+
+        async def is_behind(number: int) -> bool:
+            command = RepointCommand(replace(step, number=number), recovery, servers[key_of(r2)], backlog=backlog)
+            result = await executor.execute(command, FakeLease(7).guard())
+            assert result.done, result
+            return isinstance(result, BacklogResult)
+
+        assert await is_behind(1)
+        await r1.execute("START REPLICA IO_THREAD")
+        await fleet.caught_up()
+        assert not await is_behind(2)
     finally:
         executor.stop()
 

@@ -1,7 +1,7 @@
 """Measures for how long a failover or a switchover has left applications without writes. Pure.
 
 The outage begins when the old primary was last known to serve applications. It ends when commits complete on the new
-primary, and the routers name it. Both events follow from the steps, so the measurement adds no statement and no wait.
+primary, and the routers name it. Both events follow from the steps, so the measurement delays no application.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import Final
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.logins import has_moved
-from services.recovery.core.procedures.promotion import will_acknowledge
+from services.recovery.core.procedures.promotion import awaited_count, will_acknowledge
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.steps.operations import SetSemiSync, WaitForClients
+from services.recovery.core.steps.operations import WaitForClients
 
 _PROMPT_ANSWER: Final = timedelta(milliseconds=250)
 """Routers are asked last. If they confirm the new primary within this time, they have had it since its publication."""
@@ -24,10 +24,10 @@ def record_outage(run: Run, *, can_commit: bool) -> None:
     """Record the outage of a completed promotion. It stays open unless commits and routers were seen to work."""
     if run.cluster.is_closed:  # Applications have no writes to lose.
         return
-    if not can_commit or run.recovery.routing_error:
+    if not can_commit or run.recovery.routing_error or (commit_time := _commit_time(run)) is None:
         run.update(outage_open=True)
     elif (start_time := _start_time(run.recovery)) is not None:
-        run.update(outage=max(filter(None, (_commit_time(run), _late_route_time(run.recovery)))) - start_time)
+        run.update(outage=max(filter(None, (commit_time, _late_route_time(run.recovery)))) - start_time)
 
 
 def record_outage_of_rollback(run: Run) -> None:
@@ -47,15 +47,13 @@ def _start_time(recovery: Recovery) -> datetime | None:
     return (recovery.failure_time or recovery.detect_time) if recovery.requested_successor is None else None
 
 
-def _commit_time(run: Run) -> datetime:
-    """Return when the new primary was published, and had the replicas that its commits wait for."""
+def _commit_time(run: Run) -> datetime | None:
+    """Return when the new primary was published, and had the replicas that its commits wait for; None: not yet."""
     recovery = run.recovery
-    publish, promote = recovery.last_step(StepKind.PUBLISH), recovery.last_step(StepKind.PROMOTE)
+    publish = recovery.last_step(StepKind.PUBLISH)
     assert publish is not None
-    assert promote is not None
     published = publish.end_time or run.now
-    count = next((wait.replica_count or 1 for wait in promote.operations_of(SetSemiSync) if wait.source), 0)
-    if not count:
+    if not (count := awaited_count(run)):
         return published
     connections = (
         step
@@ -63,9 +61,11 @@ def _commit_time(run: Run) -> datetime:
         if (step.kind, step.state, step.source) == (StepKind.REPOINT, StepState.DONE, None)
         or (step.kind is StepKind.LOG_IN and has_moved(run, step))
     )
-    end_times = {step.instance: step.end_time for step in connections}
+    end_times = {step.instance: step.end_time for step in connections if step.instance not in run.receiving}
     connected = sorted(end for key, end in end_times.items() if key and end and will_acknowledge(run, key))
-    return run.now if len(connected) < count else max([published, *connected[:count]])
+    if len(connected) < count:
+        return None if run.receiving else run.now
+    return max([published, *connected[:count]])
 
 
 def _late_route_time(recovery: Recovery) -> datetime | None:

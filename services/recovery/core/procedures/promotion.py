@@ -15,9 +15,11 @@ from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.closed_writes import keeping_closed
 from services.recovery.core.safety.durability import before_writes, desired, enforced
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.servers.positions import executed, received, without
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
-from services.recovery.core.steps.command import GuardResult, StepResult
+from services.recovery.core.steps.catalogue import as_command
+from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
 from services.recovery.core.steps.detach import detach_step
 from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
@@ -34,7 +36,14 @@ from services.recovery.core.steps.operations import (
 )
 from services.recovery.core.steps.promote import PromoteResult, enable_events, promote_step
 from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.repoint import ErrantResult, follow_step, repoint_step, swap_semi_sync, unstarted_step
+from services.recovery.core.steps.repoint import (
+    ErrantResult,
+    RepointCommand,
+    follow_step,
+    repoint_step,
+    swap_semi_sync,
+    unstarted_step,
+)
 from services.recovery.core.steps.restore import restore_steps
 from services.recovery.core.steps.verify import DifferenceResult, VerifyCommand, verify_step
 from services.shared.registry.policy import LossRule, Policy
@@ -272,7 +281,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
         if isinstance(published, PublishResult):
             run.update(epoch=published.epoch)
 
-    yield from _repoint(run, first, beside)
+    yield from _repoint(run, first, beside, promoted.reading if promoted is not None else None)
     yield from _repoint(run, last)
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))
@@ -330,10 +339,17 @@ def _followers(run: Run) -> list[InstanceKey]:
     return sorted(members - {*recovery.lost_replicas, recovery.successor})
 
 
-def _repoint(run: Run, replicas: Sequence[InstanceKey], beside: Sequence[Step] = ()) -> Procedure[None]:
-    """Re-point replicas. Those whose new source has purged a part of their relay log are last, and apply it first."""
+def _repoint(
+    run: Run, replicas: Sequence[InstanceKey], beside: Sequence[Step] = (), promoted: Instance | None = None
+) -> Procedure[None]:
+    """Re-point replicas. Those whose new source has purged a part of their relay log are last, and apply it first.
+
+    Args:
+        promoted: The new primary at its promotion, if this leader has read it then.
+    """
     waiting = [key for key in replicas if not run.is_done(StepKind.REPOINT, key) and _needs_relay_log(run, key)]
-    yield from _settle(run, [*(_repoint_step(run, key) for key in replicas if key not in waiting), *beside])
+    commands = (_repoint_command(run, key, promoted or run.successor) for key in replicas if key not in waiting)
+    yield from _settle(run, [*commands, *beside])
     if not waiting:
         return
     longest = run.policy.reasonable_maintenance_lag
@@ -358,15 +374,24 @@ def _repoint_step(run: Run, key: InstanceKey) -> Step:
     return as_replica(run, repoint_step(server, recovery.source_before(key), source, successor.key))
 
 
-def _settle(run: Run, steps: Sequence[Step]) -> Procedure[None]:
+def _repoint_command(run: Run, key: InstanceKey, promoted: Instance) -> RepointCommand:
+    """Return the re-point of a replica, with what it lacks if commits on the new primary wait for it."""
+    step, inherited = _repoint_step(run, key), executed(promoted)
+    if inherited is None or step.source is not None or not (awaited_count(run) and will_acknowledge(run, key)):
+        return RepointCommand(step)
+    return RepointCommand(step, backlog=without(inherited, received(run.server(key), run.recovery.source_before(key))))
+
+
+def _settle(run: Run, steps: Sequence[Step | Command]) -> Procedure[None]:
     """Run the steps that are not done yet, and repeat those that were postponed because replication had not stopped."""
-    steps = [step for step in steps if not run.is_done(step.kind, step.instance)]
+    commands = [command for command in map(as_command, steps) if not run.is_done(command.kind, command.step.instance)]
     for attempts_left in reversed(range(_ATTEMPTS)):
-        ended, steps = list(zip(steps, (yield Together(steps)), strict=True)), []
-        for step, result in ended:
+        ended, commands = list(zip(commands, (yield Together(commands)), strict=True)), []
+        for command, result in ended:
+            step = command.step
             _record_errant(run, result)
             if result.state is StepState.SKIPPED and attempts_left and step.kind in (StepKind.REPOINT, StepKind.DETACH):
-                steps.append(step)
+                commands.append(command)
             elif step.kind is StepKind.REPOINT and step.instance is not None and not result.done:
                 _record_lost(run, step.instance, result.error or result.outcome)
 
@@ -438,6 +463,13 @@ def _lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: Policy) -
 def direct_followers(run: Run) -> list[InstanceKey]:
     """Return the servers that should replicate directly from the new primary, by endpoint."""
     return [key for key in _followers(run) if run.recovery.source_after(key) == run.successor.key]
+
+
+def awaited_count(run: Run) -> int:
+    """Return for how many replicas the commits of the new primary wait from its promotion on."""
+    promote = run.recovery.last_step(StepKind.PROMOTE)
+    assert promote is not None
+    return next((wait.replica_count or 1 for wait in promote.operations_of(SetSemiSync) if wait.source), 0)
 
 
 def will_acknowledge(run: Run, follower: InstanceKey) -> bool:

@@ -19,6 +19,7 @@ from services.recovery.core.model.step import RecoveryState, Step, StepKind, Ste
 from services.recovery.core.servers.positions import as_applied
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.repoint import BacklogResult
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -77,6 +78,7 @@ class Run:
         has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
         rescue: See `Situation`.
+        receiving: The replicas that had not received their backlog when their re-point ended.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
         announced: The intents that were written for `Together.then`.
@@ -98,6 +100,7 @@ class Run:
         self.has_routers = False
         self.fence: StepResult | None = None
         self.rescue: RescueResult | None = None
+        self.receiving: set[InstanceKey] = set()
         self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Sequence[Step] = ()
@@ -192,6 +195,8 @@ class Run:
                 self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
         if isinstance(result, RescueResult):
             self.rescue = result
+        if isinstance(result, BacklogResult):
+            self.receiving.add(server.key)
         # The steps after a promotion copy the channel that the new primary had before.
         if result.reading is not None and step.kind is not StepKind.PROMOTE:
             self.observe(result.reading)

@@ -20,17 +20,30 @@ from services.recovery.core.steps.operations import (
 )
 from services.recovery.core.steps.sequences import repoint
 from services.shared.mysql.change_source import LATER
+from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
+@dataclass(frozen=True, kw_only=True)
 class RepointCommand(ApplierCommand):
-    """Point a server at the new primary, or at the step's source, and wait until it connects."""
+    """Point a server at the new primary, or at the step's source, and wait until it connects.
+
+    Attributes:
+        backlog: It acknowledges no commit of the new primary before it has received these, so that is waited for, too.
+    """
 
     kind = StepKind.REPOINT
     hold = timedelta(seconds=30)
     phase = "repoint"
+
+    backlog: GtidSet | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BacklogResult(StepResult):
+    """Result of REPOINT if the replica is connected, but has not received its backlog in time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
