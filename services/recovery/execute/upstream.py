@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import timedelta
 from typing import Final, NamedTuple
 
@@ -11,6 +12,7 @@ from services.recovery.core.steps.operations import (
     ConnectUpstream,
     ExpectPassword,
     Operations,
+    PersistOptions,
     ResetReplica,
     SetFilters,
     SetReadOnly,
@@ -87,6 +89,12 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
         match operation:
             case ExpectPassword():
                 expect_password(work, operation)
+                continue
+            case PersistOptions():
+                with suppress(
+                    StepFailed
+                ):  # An import needs no such privilege; a reconciliation reports it.
+                    work.send_all((operation,))
                 continue
             case StopReplica() | ResetReplica() if operation.channel not in removable:
                 continue

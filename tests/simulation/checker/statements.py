@@ -294,7 +294,8 @@ class Statements:
             is_changed = (
                 server.has_lost_data or server in cluster.strays or cluster.touched or cluster.rightful.has_lost_data
             )
-            if epoch == cluster.epoch and server in cluster.members and server.runs and not is_changed:
+            has_returned = server.runs and not server.is_gone
+            if epoch == cluster.epoch and server in cluster.members and has_returned and not is_changed:
                 self._truth.tally.count(Check.PROMISED_REJOIN)
                 if not server.channel.replicates:
                     self._truth.tally.violate(

@@ -134,6 +134,14 @@ def lost_in_restart(known: DecisionInput) -> str:
     return ""
 
 
+def ahead_of_primary(known: DecisionInput) -> list[Member]:
+    """Return the members for which the guard against losses keeps the primary read-only, forked ones included."""
+    if (reading := known.primary.reading) is None:
+        return []
+    holders = abandoned(known.situation(reading.key), reading)
+    return [member for member in known.cluster.responding if member.key in holders]
+
+
 def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
     """Return transactions of a member that the primary has lost, and whose GTIDs it has not used again."""
     primary, reading = known.primary, known.primary.reading

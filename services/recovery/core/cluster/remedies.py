@@ -268,6 +268,14 @@ def _of_refused_adoption(known: DecisionInput, server: InstanceKey) -> Advice:
     return adoption | _demotion(server)
 
 
+def _of_refused_reopening(known: DecisionInput, holders: Sequence[Member]) -> Advice:
+    """Return the choice between a read-only primary and the members that have what it lacks."""
+    best = _most_complete(holders)[0]
+    names = ", ".join(str(holder.key) for holder in holders)
+    promotion = rehearsed.failover(known, known.primary.key) or rehearsed.adoption(known, best)
+    return promotion | by_hand(f"back up and stop {names}, which gives up what {known.primary.key} lacks")
+
+
 def _of_other_writer(known: DecisionInput, action: Action) -> Advice:
     for server in known.cluster.servers:
         if server.takes_writes and server.key != action.server and server.group is None:
@@ -302,8 +310,8 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
     if advice := _of_standby(known, action, plan):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
+    reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
     if plan.refusal is PlanRefusal.NOT_ENABLED:
-        reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
         advice = (
             rehearsed.writes(known, action.server) if reopens else by_hand("enable it in the policy", "recover by hand")
         )
@@ -313,6 +321,8 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(known, action.server))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_other_writer(known, action))
+    if reopens and (holders := evidence.ahead_of_primary(known)):
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_refused_reopening(known, holders))
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_no_candidate(action.server))
 
 

@@ -23,6 +23,7 @@ from services.recovery.core.steps.operations import (
     ExpectPassword,
     Operation,
     Operations,
+    PersistOptions,
     ResetReplica,
     SetFilters,
     SetPassword,
@@ -90,25 +91,30 @@ def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, star
         for operation in _operations(server, upstream, is_primary=is_primary, starts=starts)
     ]
     if is_primary and imports_asynchronously(cluster) and not server.co_primary:
-        operations[:0] = _stop_acknowledging(server, operations)
+        operations[:0] = _stop_acknowledging(server, operations, persists=cluster.policy.durability is not None)
     purpose = "has the upstreams of the cluster" if is_primary else "no longer imports"
     return [step_on(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
 
 
-def _stop_acknowledging(primary: Instance, changes: Sequence[Operation]) -> Operations:
+def _stop_acknowledging(primary: Instance, changes: Sequence[Operation], *, persists: bool) -> Operations:
     """Return what precedes changes of the upstreams of a primary, so that none of them acknowledges afterwards.
 
     An IO thread adopts the setting when it starts. The threads share one status, so all stop before the first starts.
     One that is connecting is left until it has connected, because its stop can take a minute. The setting itself is not
     compared, because not every probe reads it.
+
+    Args:
+        persists: Also for the next start, which starts the imports. As a replica, it has persisted the opposite.
     """
     channels = primary.upstreams if primary.semi_sync.replica_status else ()
     names = [channel.name for channel in channels if channel.io_state is ThreadState.ON]
     will_import = any(isinstance(change, ConnectUpstream | StartReplica) for change in changes)
     if primary.semi_sync.replica_enabled is None or not (names or will_import):
         return ()
+    switch, dialect = SetSemiSync(replica=False), dialect_of(primary)
     return (
-        SetSemiSync(replica=False),
+        switch,
+        *([PersistOptions(switch.variables(dialect))] if persists and dialect.persists_variables else []),
         *(StopReplica(Threads.IO, name) for name in names),
         *(StartReplica(Threads.IO, name) for name in names),
     )
