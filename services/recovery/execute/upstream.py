@@ -91,9 +91,7 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
                 expect_password(work, operation)
                 continue
             case PersistOptions():
-                with suppress(
-                    StepFailed
-                ):  # An import needs no such privilege; a reconciliation reports it.
+                with suppress(StepFailed):  # An import needs no such privilege; a reconciliation reports it.
                     work.send_all((operation,))
                 continue
             case StopReplica() | ResetReplica() if operation.channel not in removable:
