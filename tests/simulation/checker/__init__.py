@@ -285,6 +285,7 @@ class Checker:
                 self._gates.judge_need(cluster, recovery)
                 self._waits.before_promotion(cluster, server, recovery)
             self._promotions.before_writes(cluster, server, recovery)
+            self.statements.on_opened(server)
 
     def before_copy(self, server: Server, copy: Data) -> None:
         cluster = self.cluster_of(server)

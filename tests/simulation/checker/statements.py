@@ -71,6 +71,8 @@ class Statements:
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
         self._promotions: dict[Cluster, Promotion] = {}
+        self._reopened: set[Server] = set()
+        """The servers that primacy has made writable since the last publication, whose loss is not about them."""
         self._promised: dict[Server, int] = {}
         """The servers that "will rejoin by itself", each with the epoch of that promise."""
 
@@ -78,6 +80,10 @@ class Statements:
 
     def on_promoted(self, cluster: Cluster, promotion: Promotion) -> None:
         self._promotions[cluster] = promotion
+        self._reopened.difference_update(cluster.members)
+
+    def on_opened(self, server: Server) -> None:
+        self._reopened.add(server)
 
     def has_published(self, cluster: Cluster, recovery: Recovery) -> bool:
         return cluster in self._promotions and self._promotions[cluster].recovery_id == recovery.recovery_id
@@ -88,6 +94,7 @@ class Statements:
         if (
             promotion
             and is_of_replaced
+            and write.server not in self._reopened
             and write.row not in cluster.rightful.data.rows
             and write.server not in cluster.touched
         ):
