@@ -157,7 +157,7 @@ class RecoveryRunner:
         self._cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
         """Running hooks and steps that a cancellation ends."""
-        self._freezes: dict[int, asyncio.Timeout] = {}
+        self._dispensable_waits: dict[int, asyncio.Timeout] = {}
         """The waits for running freezes, by the number of the step."""
 
     @property
@@ -326,13 +326,13 @@ class RecoveryRunner:
             if self._cancelled and monotonic_s() >= interrupted_s + _INTERRUPT_S:
                 interrupted_s = monotonic_s()
                 self._interrupt_copies()
-            if self._freezes and monotonic_s() >= reviewed_s + _REVIEW_S:
+            if self._dispensable_waits and monotonic_s() >= reviewed_s + _REVIEW_S:
                 reviewed_s = monotonic_s()
                 self._end_needless_waits()
 
     def _end_needless_waits(self) -> None:
         for step in self._machine.needless_waits(self._newest.snapshot(), self._now()):
-            if (wait := self._freezes.pop(step.number, None)) is not None:
+            if (wait := self._dispensable_waits.pop(step.number, None)) is not None:
                 wait.reschedule(0)
 
     async def _require_lease(self) -> None:
@@ -428,8 +428,9 @@ class RecoveryRunner:
             return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
         if (with_agent := WITH_AGENT.get(type(command))) is not None:
             return await with_agent(command, guard, self._node.agents, self._node.executor)
-        if isinstance(command, FreezeCommand):
-            return await self._freeze(command, guard)
+        if command.is_dispensable:
+            objection = None if isinstance(command, FreezeCommand) else await self._objection(step)
+            return objection or await self._unless_needless(command, guard)
         if step.kind is StepKind.BLOCK and step.operations_of(WaitForClients):
             # A pool would replace its closed sessions through a router that does not hold connections yet.
             await self._node.side_effects.routers.await_holding(recovery.cluster_id, recovery.failed)
@@ -440,18 +441,18 @@ class RecoveryRunner:
                 return await fence_by_hooks(command.hooks, result, guard, self._node.side_effects.call)
         return result
 
-    async def _freeze(self, command: FreezeCommand, guard: LeaseGuard) -> StepResult:
-        """Return the result of a freeze, which needs no guard; the wait may be ended by `_end_needless_waits`."""
+    async def _unless_needless(self, command: Command, guard: LeaseGuard) -> StepResult:
+        """Return the result of a dispensable step; the wait may be ended by `_end_needless_waits`."""
         step = command.step
         assert step.instance is not None
         try:
-            async with asyncio.timeout(None) as self._freezes[step.number]:
+            async with asyncio.timeout(None) as self._dispensable_waits[step.number]:
                 return await self._node.executor.execute(command, guard)
         except TimeoutError:
             self._node.executor.release([step.instance])
             return StepResult(step.number, StepState.UNKNOWN, error="it answers neither this step nor its probes")
         finally:
-            self._freezes.pop(step.number, None)
+            self._dispensable_waits.pop(step.number, None)
 
     async def _objection(self, step: Step) -> StepResult | None:
         """Apply the guards to a step with new readings; return its result if it must not be executed."""

@@ -515,8 +515,8 @@ def needs_reopening(primary: Member, known: DecisionInput) -> bool:
     """It is read-only or partly fenced while writes are open, or a restart or a switchover has left it a channel."""
     assert primary.reading is not None
     is_blocked = not known.cluster.is_closed and (primary.is_read_only or primary.reading.is_partly_fenced)
-    has_idle_channel = bool(primary.sources) and not primary.replicates
-    is_demoted = primary.is_read_only and primary.record.owes_writes and has_idle_channel
+    has_idle_channel = primary.is_read_only and bool(primary.sources) and not primary.replicates
+    is_demoted = primary.record.owes_writes and (has_idle_channel or primary.reading.channels_left_over)
     return is_blocked or is_demoted or _has_restored_channel(primary, known)
 
 
@@ -532,15 +532,16 @@ def is_ready(primary: Member, known: DecisionInput) -> bool:
 
 
 def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
-    """A restart has restored its channel from a former primary: a power cut can undo the removal of a channel."""
+    """A restart has started the channel of its demotion, or one from a former primary whose removal was undone."""
     channels = primary.reading.channels if primary.reading is not None and primary.has_restarted else ()
     sources = {channel.source for channel in channels}  # Also of a left-over channel, which the start has started.
     strays = set(filter(known.cluster.is_stray_source, sources))
-    return any(member.key in strays and was_primary(member, known) for member in known.cluster.others)
+    members = (member for member in known.cluster.others if member.key in strays)
+    return any(primary.record.owes_writes or was_primary(member, known) for member in members)
 
 
 def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
-    """An operator has opened the cluster, or a recovery has blocked its writes and could not roll back."""
+    """An operator has opened the cluster, or a recovery has demoted or blocked it and could not roll back."""
     return primary.record.owes_writes
 
 

@@ -107,7 +107,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
     ),
     Rule(Row.ATTACHED_BY_OTHERS, DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),
     Rule(Row.FOLLOWS, LEFT, RESPONDS, [it.follows], do.confirm_as_replica),
-    Rule(Row.OUT_OF_ORDER, REPLICAS + DEPOSED + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),
+    Rule(Row.OUT_OF_ORDER, REPLICAS + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),
     Rule(Row.CANNOT_APPLY, LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
     Rule(Row.STRANDED, REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
     Rule(Row.UNSERVED, REPLICA, RESPONDS, [it.has_former_primary_as_source, it.is_unserved], Role.LEFT),

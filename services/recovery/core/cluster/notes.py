@@ -20,6 +20,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.operations import ResetReplica
 from services.recovery.core.steps.rebuild import is_judged, method_of
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import Same, Unknown, compare, skipped_writes, why_cannot_catch_up
@@ -241,13 +242,16 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
             subject = replace(subject, stop_cause=StopCause.LASTING)
         if subject != _member(record, server) and record.member(subject.server_uuid) is not None:
             yield subject
-    elif (
-        run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
-    ):
+    elif _has_fenced(run) and subject in record.members and not recovery.last_step(StepKind.COPY):
         rewound = "" if run.is_done(StepKind.CHECK_ROWS) else subject.rewound
         yield replace(
             subject, role=_role_after_fence(subject.role, run), rewound=rewound, fenced_process=server.process
         )
+
+
+def _has_fenced(run: Run) -> bool:
+    """Return whether this leader has fenced the server. A restart may have ended the fence of a former leader."""
+    return run.fence is not None and run.is_done(StepKind.FENCE, run.recovery.failed)
 
 
 def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
@@ -257,7 +261,7 @@ def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberReco
         member = record.member_at(run.snapshot, restore.instance)
         if member is None or run.is_done(StepKind.RESTORE, restore.instance):
             continue
-        if member.role is Role.PRIMARY and restore.enables_writes:
+        if member.role is Role.PRIMARY and (restore.enables_writes or restore.operations_of(ResetReplica)):
             yield replace(member, owes_writes=True)
         elif member.role is Role.REPLICA and not run.recovery.last_step(StepKind.PROMOTE, restore.instance):
             yield replace(member, role=Role.LEFT)

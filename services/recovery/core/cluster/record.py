@@ -56,7 +56,7 @@ class MemberRecord:
         errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
             member becomes the primary or a replica.
         subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
-        owes_writes: Of the primary: an operator has opened the cluster, or a recovery has blocked its writes and has
+        owes_writes: Of the primary: an operator has opened the cluster, or a recovery has demoted or blocked it and has
             neither replaced it nor rolled back.
         forked: Its GTIDs may name other rows than on other members, so no comparison of GTIDs counts for it.
         stop_cause: None = its replication was running when it was last read.

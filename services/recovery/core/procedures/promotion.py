@@ -216,7 +216,9 @@ def _roll_back(run: Run) -> Procedure[str]:
     results = [*(yield Together(first))]
     if not in_doubt and any(step.enables_writes for step in rest):
         yield from stop_other_writers(run)
-    results += yield Together(rest)
+    # A failover may be waiting. A statement that enables writes is waited for in any case, because it may still arrive.
+    is_cleanup = all(step.instance == recovery.failed and not step.enables_writes for step in rest)
+    results += yield Together(rest, can_do_without=lambda: is_cleanup)
     was_stopped = run.recovery.last_step(StepKind.UPSTREAM) or run.is_done(StepKind.FENCE, recovery.failed)
     # A restart would start the channel of a demotion beside the import. `decide` removes it, and then imports again.
     is_demoted = any(

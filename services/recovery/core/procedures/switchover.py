@@ -311,8 +311,10 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     mismatch = _why_other_source(situation, target)
     if mismatch:
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
-    if situation.cluster.is_filtered(target) and choice.replica_set.has_unfiltered:
-        reason = "replication filters have excluded some changes there that other replicas have"
+    others = (server for server in situation.servers if server.key != situation.failed)
+    unfiltered = (server.key for server in others if situation.cluster.is_filtered(server) is False)
+    if situation.cluster.is_filtered(target) and (complete := next(unfiltered, None)) is not None:
+        reason = f"replication filters have excluded some changes there, but not on {complete}"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     if not situation.force and (reason := _why_write_is_skipped(choice, target)):
         remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"

@@ -38,6 +38,7 @@ from services.recovery.core.servers.positions import (
     own_transactions,
     union,
     union_all,
+    without_writer,
 )
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
@@ -186,6 +187,8 @@ def _loss_by(
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
     last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
+    if last is not None and successor.writable and successor.setback is None:
+        last = without_writer(last, successor)  # A channel may have brought them since the successor was read.
     seen = (last, logged, *(holding.replicated for holding in holdings.values()), *elsewhere)
     lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
 

@@ -17,6 +17,7 @@ class RestoreCommand(Command):
     kind = StepKind.RESTORE
     hold = timedelta(seconds=20)
     phase = "restore"
+    is_dispensable = True
 
 
 def restore_steps(taken: Sequence[Step]) -> tuple[Step, ...]:
