@@ -121,6 +121,8 @@ def lost_own(server: Instance, primary: Instance) -> str:
     if server.mariadb_gtid_state is None:
         return ""
     position, known = newest_by_server(server.executed_gtid_set), _newest_known(primary)
+    if known and primary.mariadb_gtid_state is not None:  # Its position also counts what its filters have excluded.
+        known |= newest_by_server(primary.mariadb_gtid_state.binlog_state)
     logged = newest_by_server(server.mariadb_gtid_state.binlog_state) if server.log_replica_updates else {}
     pieces = []
     for (domain, writer), last in known.items():
@@ -209,19 +211,24 @@ def skipped_writes(server: Instance, successor: Instance, primary: Instance) -> 
     """Return what a MariaDB replica has written itself, and another server would skip if it were promoted.
 
     A server resumes after its position. So it never receives a write that it lacks, and whose number it has passed.
-    It may have passed an earlier write, and not the last one.
+    Only the newest numbers are known. So a server may have passed one if there were earlier writes, or if it is
+    silent, and the writer itself has passed it.
     """
     if not (written := written_as_replica(successor, primary)):
         return ""
     known, earlier = _newest_known(server), _never_received(successor.passed_writes, successor.server_id, primary)
     received = ",".join((server.executed_gtid_set, *(channel.received_gtid_set for channel in server.channels)))
+    if not server.reading.last_check_valid and successor.mariadb_gtid_state is not None:
+        received += f",{successor.mariadb_gtid_state.replica_position}"
     reached = newest_by_server(received) if server.flavor is Flavor.MARIADB else {}
+    passed = newest_by_server(earlier)
     return ",".join(
         f"{domain}-{writer}-{last}"
-        for (domain, writer), last in (*newest_by_server(earlier).items(), *newest_by_server(written).items())
+        for (domain, writer), last in (*passed.items(), *newest_by_server(written).items())
         # A primary that was set back also lacks what was replicated, and a copy has no record of earlier writers.
         if known.get((domain, writer), 0 if primary.setback is None else last) < last
-        if any(origin[0] == domain and origin[1] != writer and number >= last for origin, number in reached.items())
+        if passed.get((domain, writer)) == last
+        or any(origin[0] == domain and origin[1] != writer and number >= last for origin, number in reached.items())
     )
 
 

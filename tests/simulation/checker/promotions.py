@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
+from services.recovery.core.model.step import RecoveryKind
 from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
 from tests.simulation.checker.tally import Check
@@ -45,7 +46,8 @@ class Promotions:
         is_automatic = recovery.started_by == AUTOMATIC
         self._judge_single_writer(cluster, server, age_s)
         self._judge_known_writers(cluster, server, recovery)
-        self.judge_avoidable_loss(cluster, server, age_s, is_automatic=is_automatic)
+        is_forced = recovery.kind is RecoveryKind.FORCED_TAKEOVER and recovery.requested_successor == server.key
+        self.judge_avoidable_loss(cluster, server, age_s, is_automatic=is_automatic, is_forced=is_forced)
         if (
             old is not None
             and old is not server
@@ -88,14 +90,20 @@ class Promotions:
             if is_known:
                 truth.tally.violate(Violation.SECOND_WRITER_ENABLED, f"{server} is made writable beside {member}")
 
-    def judge_avoidable_loss(self, cluster: Cluster, server: Server, age_s: float, *, is_automatic: bool) -> None:
-        """Require that a new primary has every owed write that a reachable member has executed or received."""
+    def judge_avoidable_loss(
+        self, cluster: Cluster, server: Server, age_s: float, *, is_automatic: bool, is_forced: bool = False
+    ) -> None:
+        """Require that a new primary has every owed write that a reachable member has executed or received.
+
+        Args:
+            is_forced: An operator has named it in a forced failover.
+        """
         tally = self._truth.tally
         lacking = (cluster.owed | cluster.passed_over) - cluster.accepted - server.data.rows
         for member in (server, *self._steady_others(cluster, server, age_s)) if lacking else ():
             if not (rows := lacking & (member.data.rows | self._received.get(member, set()))):
                 continue
-            has_no_choice = cluster.lacking_on(member) or server is cluster.rightful  # A person may have chosen it.
+            has_no_choice = cluster.lacking_on(member) or server is cluster.rightful or is_forced  # A person's choice.
             is_filtered = server.has_filter and all(map(is_report, rows)) and has_no_choice
             is_replaced = member.data.channel is None and member not in (server, cluster.published, cluster.rightful)
             if (member.has_filter and not server.has_filter) or is_filtered:

@@ -19,11 +19,12 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.recovery.core.servers.positions import applied_all
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
+from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.upstreams import channel_of, described, options_of, why_immovable
+from services.shared.topology.upstreams import channel_of, described, options_of, why_immovable, written_by
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
 """It becomes part of a file name, and must not lead to another file of a node."""
@@ -166,8 +167,8 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
         if member.server_uuid == successor.server_uuid or member.role in (Role.DIVERGED, Role.COPYING):
             continue
         match Unknown("it does not respond") if reading is None else compare(reading, successor):
-            case Has(transactions):
-                abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(transactions)
+            case Has(extra) if lost := _without_imports(record, servers, extra):
+                abandoned[member.endpoint] = "" if reading is None or reading.allows_anonymous else str(lost)
             case Unknown() if member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL):  # Clients wrote to no others.
                 abandoned[member.endpoint] = ""
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
@@ -189,6 +190,11 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
         if member.role in (Role.CLAIMED, Role.RIVAL) and member.endpoint in abandoned
     )
     return Declaration(tuple(effects), primary=successor, abandoned=abandoned, doubt=doubt, rivals=rivals)
+
+
+def _without_imports(record: ClusterRecord, servers: Sequence[Instance], transactions: GtidSet) -> GtidSet:
+    """Return the transactions that a new primary cannot get from an upstream."""
+    return written_by(servers, transactions) if record.upstreams else transactions
 
 
 def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, ...]:
