@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
-from services.shared.mysql.extra_transactions import Has, Unknown, is_within, written_as_replica
+from services.shared.mysql.extra_transactions import Has, Unknown, is_within, newest_by_server, written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, difference
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -106,7 +106,8 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
         if present is None or (former is not None and former.key == present.key):
             continue
         extra = Unknown("it is no longer monitored") if former is None else view.only_on(former)
-        lost = _still_lost(claim, extra.transactions if isinstance(extra, Has) else None, present)
+        remaining = replace(claim, lost="") if former is not None and _has_arrived(claim, former, present) else claim
+        lost = _still_lost(remaining, extra.transactions if isinstance(extra, Has) else None, present)
         if lost:
             yield _describe_loss(former or Instance(claim.former), lost, present, claim.exported_by)
 
@@ -120,6 +121,20 @@ def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> 
         return _missing(MysqlGtidSet, claim, only_there, present.executed_gtid_set)
     except GtidFormatError:
         return only_there
+
+
+def _has_arrived(claim: Claim, former: Instance, present: Instance) -> bool:
+    """Return whether a MariaDB primary has received lost transactions since, from the other half of a pair.
+
+    That server sends its own in order. So a later one proves them, unless it has lost them itself or was rebuilt.
+    """
+    state = present.mariadb_gtid_state
+    if state is None or former.key not in present.sources or former.setback is not None or claim.exported_by:
+        return False
+    with suppress(GtidFormatError):
+        logged, lost = newest_by_server(state.binlog_state), newest_by_server(str(MariadbGtidSet.parse(claim.lost)))
+        return all(origin[1] == former.server_id and last <= logged.get(origin, 0) for origin, last in lost.items())
+    return False
 
 
 def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present_has: str) -> SetT:

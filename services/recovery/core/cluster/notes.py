@@ -23,7 +23,14 @@ from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.operations import ResetReplica
 from services.recovery.core.steps.rebuild import is_judged, method_of
 from services.recovery.core.steps.restore import restore_steps
-from services.shared.mysql.extra_transactions import Same, Unknown, compare, skipped_writes, why_cannot_catch_up
+from services.shared.mysql.extra_transactions import (
+    Same,
+    Unknown,
+    compare,
+    newest_by_server,
+    skipped_writes,
+    why_cannot_catch_up,
+)
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -142,7 +149,7 @@ def notes_of_publication(
     if recovery is not None and (record is None or not record.members):
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
-    return notes if record is None or recovery is None else _with_skipped(notes, record, servers, primary, recovery)
+    return notes if record is None else _with_skipped(notes, record, servers, primary, recovery)
 
 
 def _inherited(successor: Instance, replaced: MemberRecord) -> str:
@@ -158,21 +165,37 @@ def _with_skipped(
     record: ClusterRecord,
     servers: Sequence[Instance],
     successor: Instance,
-    recovery: Recovery,
+    recovery: Recovery | None,
 ) -> list[MemberRecord]:
     """Return notes with the writes of a successor that each member skips. Its first write as the primary hides them."""
     by_uuid = {note.server_uuid: note for note in notes}
-    former = next((server for server in servers if server.key == recovery.failed), None)
+    former = next((server for server in servers if recovery is not None and server.key == recovery.failed), None)
+    # Without a recovery, the members follow it already, and their positions no longer show what they have skipped.
+    of_all = _written_since_replaced(record, successor) if recovery is None else ""
     for server in servers:
         member = by_uuid.get(server.server_uuid) or record.member(server.server_uuid)
-        if former is None or member is None or member.server_uuid == successor.server_uuid:
+        if member is None or member.server_uuid == successor.server_uuid:
             continue
-        if skipped := skipped_writes(server, successor, former):
-            role = Role.DEPOSED if member.role in (Role.CLAIMED, Role.RIVAL) else member.role  # As consensus does.
+        if skipped := of_all if former is None else skipped_writes(server, successor, former):
+            is_deposed = member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)  # As consensus does.
+            role = Role.DEPOSED if is_deposed else member.role
             by_uuid[member.server_uuid] = replace(
                 member.with_skipped({*member.skipped_gtids, *skipped.split(",")}), role=role
             )
     return list(by_uuid.values())
+
+
+def _written_since_replaced(record: ClusterRecord, server: Instance) -> str:
+    """Return the writes of a former MariaDB primary, made as a replica, that its own replication has passed."""
+    member = record.member(server.server_uuid)
+    if member is None or member.role is Role.PRIMARY or server.server_uuid == record.partner:
+        return ""
+    inherited = newest_by_server(member.position) if server.passed_writes else {}
+    return ",".join(
+        f"{domain}-{writer}-{number}"
+        for (domain, writer), number in newest_by_server(server.passed_writes).items()
+        if number > inherited.get((domain, writer), number)
+    )
 
 
 def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
