@@ -104,12 +104,11 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
 
 def _await_backlog(work: Work[RepointCommand], connected: StepResult) -> StepResult:
     """Return the result of a re-point once the replica can acknowledge commits, which is when the outage ends."""
-    backlog, successor = work.command.backlog, work.command.successor
-    if not backlog or not connected.done:
+    if not (backlog := work.command.backlog) or not connected.done:
         return connected
     with suppress(MysqlError):  # It is re-pointed in any case.
         for _ in polls(work.limits.connect_wait):
-            if not without(backlog, received(replica := work.read(), successor)):
+            if not without(backlog, received(replica := work.read(), work.command.successor)):
                 return connected
             if not replica.replicating:
                 break
