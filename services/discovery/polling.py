@@ -56,6 +56,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import NO_RESPONSE, FailureKind, Suspicion, SuspicionCause
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 log = logging.getLogger(__name__)
@@ -477,6 +478,8 @@ class Poller:
         answered = isinstance(outcome, Instance)
         last = outcome if isinstance(outcome, Instance) else self._topology.instances.get(key)
         primary = last is not None and (last.read_only is False or is_published(self._topology, last))
+        # Beside a rival, the recorded primary may be read-only and look like no primary, while clients write there.
+        primary |= (known := self._topology.instances.get(key)) is not None and known.role is Role.PRIMARY
         if answered and not primary:
             self._schedule.note_begin(key, result.started_ns)
         is_silent = isinstance(outcome, ProbeFailure) and outcome.kind in NO_RESPONSE

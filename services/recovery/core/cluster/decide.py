@@ -151,7 +151,7 @@ WRITERS: Final[Sequence[Rule[Call]]] = (
 
 OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.OTHER_WRITER, PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence),
-    Rule(Row.BESIDE_RIVAL, PRIMARY, NEW_PROCESS, [it.is_contested, it.admits_writes], do.fence),
+    Rule(Row.BESIDE_RIVAL, PRIMARY, NEW_PROCESS, [it.is_contested, it.takes_writes], do.fence),
     Rule(Row.FOREIGN_SOURCE, PRIMARY, NEW_PROCESS, [it.follows_other_cluster, it.is_out], do.advise_detachment),
     Rule(Row.ADOPT, PRIMARY, ANY, [it.has_certain_successor, it.is_out], do.adopt),
     Rule(Row.CONTESTED, PRIMARY, ANY, [it.is_contested, it.is_out], do.advise_choice),

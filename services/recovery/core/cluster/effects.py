@@ -29,7 +29,7 @@ _REASONS: Final = {
     Row.STARTED_WRITABLE: "it is a replica, and has started writable",
     Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
     Row.NOT_COMPARED: "it has the role `{role}`",
-    Row.BESIDE_RIVAL: "it has restarted and admits writes, and another member may have been promoted",
+    Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
     Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
     Row.WRITES_OWED: "a recovery has left it read-only, or with a channel",
     Row.FENCE_IN_FLIGHT: "a statement of a recovery that was not rolled back may still reach it",
