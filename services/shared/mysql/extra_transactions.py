@@ -309,6 +309,27 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
     )
 
 
+def written_past(server: Instance, source: Instance) -> str:
+    """Return the newest transactions of a source that a detached MariaDB server lacks, and has passed by own writes.
+
+    It resumes after its last write. A source that has received this write would send nothing that came before.
+    """
+    if server.channels or (own := server.mariadb_gtid_state) is None or source.mariadb_gtid_state is None:
+        return ""
+    has, logged = _newest_known(server), newest_by_server(source.mariadb_gtid_state.binlog_state)
+    replicated = {domain: last for (domain, _), last in newest_by_server(own.replica_position).items()}
+    written = {
+        domain: last
+        for (domain, writer), last in newest_by_server(server.executed_gtid_set).items()
+        if writer == server.server_id and logged.get((domain, writer)) == last
+    }
+    return ",".join(
+        f"{domain}-{writer}-{last}"
+        for (domain, writer), last in logged.items()
+        if max(has.get((domain, writer), last), replicated.get(domain, 0)) < last <= written.get(domain, 0)
+    )
+
+
 def _last_in_order(origin: _Origin, promoted: Mapping[_Origin, int], early: Mapping[_Origin, int]) -> int:
     """Return the last transaction of a former primary that is known to precede all that others have written since.
 

@@ -13,7 +13,7 @@ from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
-from services.shared.mysql.extra_transactions import would_skip
+from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters
 from services.shared.topology.instance import Instance
@@ -94,6 +94,10 @@ def why_out_of_order(
     Args:
         inherited: See `ClusterRecord.inherited` and `would_skip`.
     """
+    if passed := written_past(replica, source):
+        return (
+            f"it has written past {passed} of {source.key}, and would skip it: `primacy server rebuild {replica.key}`"
+        )
     for endpoint, promoted_state in inherited.items():
         if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):
             return (
