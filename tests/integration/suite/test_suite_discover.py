@@ -60,7 +60,9 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
                 async def recovered() -> bool:
                     return any(each.epoch == 2 for each in (await follower.primaries()).values())
 
-                await eventually(recovered, within=30, message=suite.logs)
+                # Each server that responds and claims more is tried first, at its own pace: 5 s in all if the slow ones
+                # miss their probes, and over 30 s if they do not.
+                await eventually(recovered, within=150, message=suite.logs)
                 await assert_failed_over(suite, fleet, fleet.primary)
                 recovery = await recovery_of(leader, fleet.primary)
                 assert recovery is not None
