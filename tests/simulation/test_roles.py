@@ -606,6 +606,20 @@ async def replicas_that_an_emptied_mariadb_primary_accepts_are_not_forked(fleet:
     assert sorted(roles(fleet)[name] for name in ("r1", "r2")) == ["primary", "replica"]
 
 
+@case(READ_ONLY, node_count=1)
+async def switchover_passes_no_errant_transaction_on_to_other_replicas(fleet: Fleet) -> None:
+    p, r1, _ = fleet.clusters[0].members
+    set_read_only(r1, "OFF")
+    await r1.write(await connect(fleet.world, r1.host, r1.key, Account.PRIMACY, 1), None)
+    set_read_only(r1, "ON")
+    assert not await fleet.workstation.run(f"switchover {p.key} --to {r1.key}")
+    assert "it has errant transactions" in fleet.workstation.refusal
+
+    await run(fleet, f"server rebuild {r1.key}")
+    await wait(fleet, 7)
+    assert_whole(fleet, [p])
+
+
 @case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.SKIPPED, Row.SKIP_COMPARED, Row.SKIP_ACCEPTED, node_count=1)
 async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members

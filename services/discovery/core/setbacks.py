@@ -18,7 +18,7 @@ from services.shared.mysql.binlog import first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import applied_position, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
-from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import has_restarted, start_time, started_after_start
 from services.shared.topology.role import Role
@@ -216,13 +216,23 @@ def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: dat
         kept = new.restart_gtid_set
         # The last transactions before a crash may be known only from replicas that have not reconnected yet.
         had += [
-            channel.received_gtid_set
+            _received_from_source(replica, channel)
             for replica in replicas
             for channel in replica.channels
             if channel.source == new.key and channel.read_position and file_start.follows(channel.read_position)
         ]
     lost = difference(new.flavor, ",".join(filter(None, had)), kept)
     return Setback(now, lost, process=new.process) if lost or _reopened_log(old, new) else None
+
+
+def _received_from_source(replica: Instance, channel: ReplicationChannel) -> str:
+    """Return what a channel has received, without what its source is known not to have had.
+
+    MySQL keeps the retrieved set when the source changes while the applier runs.
+    """
+    if replica.flavor is Flavor.MARIADB:
+        return channel.received_gtid_set
+    return difference(replica.flavor, channel.received_gtid_set, replica.errant_gtid_set)
 
 
 def _log_went_back(old: Instance, new: Instance) -> bool:

@@ -32,6 +32,8 @@ _KNOWN_S: Final = 2.5
 """After this time, primacy must have read a state of the primary."""
 _OUTAGE_S: Final = 1.0
 """The routed application writes several times a second."""
+_TRANSFER_S: Final = 5.0
+"""The transfer of a large transaction, and the next write of the application."""
 _AN_HOUR_S: Final = 3600.0
 
 
@@ -73,6 +75,8 @@ class Liveness:
         """The longest time that a debt of the present outage has allowed: one debt continues the clock of another."""
         self._needs_repair = False
         """A debt of the present outage is one that the end of a fault would not have paid."""
+        self._connecting = 0.0, 0.0
+        """The retry interval of the last replica that waited to connect during an outage, and when it did."""
         self._absent: set[Server] = set()
         self._failure_counts: Counter[RecoveryKind] = Counter()
         self._failovers: list[tuple[Recovery, float]] = []
@@ -156,7 +160,11 @@ class Liveness:
         count = max(self._failure_counts.values(), default=0)
         channels = (member.channel for member in cluster.members if member.running and self._works(cluster.rightful))
         connect_s = (channel.info.retry_s for channel in channels if channel.io_state is ThreadState.CONNECTING)
-        return retry_pause_s(count) + max(connect_s, default=0.0)
+        now_s = self._truth.world.now_s
+        if retry_s := max(connect_s, default=0.0):
+            self._connecting = retry_s, now_s
+        retry_s, seen_s = self._connecting  # After its connection, a replica must still receive what it lacks.
+        return retry_pause_s(count) + (retry_s if now_s - seen_s < _TRANSFER_S else 0.0)
 
     def _note_standing(self, cluster: Cluster, primary: Server) -> None:
         watch, variables = self._truth.watch, primary.variables

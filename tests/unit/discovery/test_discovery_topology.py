@@ -467,6 +467,15 @@ def test_transactions_that_are_imported_again_are_not_reused(own: int, imported:
     assert (setback and setback.reused) is is_reused
 
 
+@pytest.mark.parametrize(("writer", "is_lost"), [("p", True), ("r2", False)])
+def test_retrieved_set_proves_no_loss_of_errant_transactions(writer: str, is_lost: bool) -> None:
+    has, replica = f"{uuid('p')}:1-10,{uuid(writer)}:11", running(R1, 0, 100, 2, 10)
+    channel = replace(replica.channels[0], received_gtid_set=has, read_position=BinlogPosition("binlog.000002", 10))
+    topology = topology_of(replace(replica, executed_gtid_set=has, channels=(channel,)), running(P, 1, 100, 2, 10))
+    topology.apply(result(running(P, 60, 5, 3, 10, at_start=10), at_s=60))
+    assert (topology.instances[P.key].setback is not None) is is_lost
+
+
 def test_second_loss_is_kept_apart_from_gtids_that_were_used_again() -> None:
     topology = topology_of(replace(running(P, 0, 100, 2, 10), process=1), R1)
     topology.apply(result(replace(running(P, 60, 5, 3, 12, at_start=7), process=2), at_s=60))

@@ -734,8 +734,16 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "the same, in a cluster that is only watched": (
         (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.DEBT_CANCELLED, {"p": Role.PRIMARY},
     ),
+    "a former primary that an operator had made writable restarts writable": (
+        (UP, replace(A, read_only=False, super_read_only=False, **RESTARTED)),
+        {"record": replace(recorded(a={"process": 0, "last_process": A.process}), former=SWITCHED.former)},
+        Row.WRITABLE_AGAIN, FENCE,
+    ),
     "privileged clients write to a former primary": (
         (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.FENCE_BYPASSED, FENCE,
+    ),
+    "the same, after it has lost its channel": (
+        (UP, replace(BRANCHED, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.RIVAL_BYPASSED, FENCE,
     ),
     "a former primary refuses its replica": (
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": SWITCHED},

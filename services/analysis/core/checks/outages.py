@@ -28,7 +28,12 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
-from services.shared.registry.durability import commits_without_members, outside_replica_ids, why_not_in_force
+from services.shared.registry.durability import (
+    commits_without_members,
+    never_falls_back,
+    outside_replica_ids,
+    why_not_in_force,
+)
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -120,13 +125,13 @@ def why_commits_wait(primary: InstanceKey, wait: CommitWait) -> tuple[str, Advic
 
 
 def _lacks_acknowledgers(primary: Instance, view: ClusterView) -> bool:
-    """Return whether too few replicas are connected. Under strict durability, that needs no waiting commit.
+    """Return whether too few replicas are connected. Without a fallback, that needs no waiting commit.
 
     Clients that give up and try again keep the binary log growing, so it does not stand still.
     """
     if view.context.judged.get(primary.key) is _LOCKED:
         return True
-    return view.waits_strictly(primary) and primary.semi_sync.lacks_replicas
+    return never_falls_back(primary.semi_sync) and primary.semi_sync.acknowledgement_count == 0
 
 
 def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:

@@ -341,6 +341,14 @@ def was_primary(member: Member, known: DecisionInput) -> bool:
     return known.cluster.record is not None and member.record.server_uuid in known.cluster.record.former_uuids
 
 
+def has_new_process(member: Member, known: DecisionInput) -> bool:
+    """It has restarted since it was last read-only, and is neither the declared co-primary nor in a group."""
+    reading = member.reading
+    assert reading is not None
+    is_exempt = reading.group is not None or member.record.server_uuid == known.cluster.partner
+    return not is_exempt and match_process(reading, member.record.last_process) is ProcessMatch.OTHER
+
+
 def is_reinstalled(member: Member, _: DecisionInput) -> bool:
     """The server at its address has no source."""
     return member.other_server is not None and not member.other_server.sources

@@ -136,8 +136,10 @@ WRITERS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.FENCE_LIFTED, FENCED + UNUSABLE, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.FENCE_ENDED, FENCED + DIVERGED, RESPONDS, [it.has_lost_fence, it.has_no_procedure], do.fence),
     Rule(Row.STARTED_WRITABLE, REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
+    Rule(Row.WRITABLE_AGAIN, REPLICAS, UNCONFIRMED, [it.takes_writes, it.was_primary, it.has_new_process], do.fence),
     Rule(Row.FENCE_BYPASSED, REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
-    Rule(Row.PROMOTION_UNDONE, CLAIMED, SAME, [it.takes_writes, it.was_left_in_doubt, it.is_overtaken], do.undo),
+    Rule(Row.RIVAL_BYPASSED, RIVAL, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.stop_writes),
+    Rule(Row.PROMOTION_UNDONE, CLAIMED, SAME, [it.takes_writes, it.was_left_in_doubt, it.is_overtaken], do.stop_writes),
     Rule(Row.RIVAL, CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice),
     Rule(
         Row.UNDECLARED_WRITER,

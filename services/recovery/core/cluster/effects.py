@@ -27,7 +27,10 @@ _REASONS: Final = {
     Row.FENCE_LIFTED: "it takes writes, but has the role `{role}`",
     Row.FENCE_ENDED: "a restart has ended its fence, and it has the role `{role}`",
     Row.STARTED_WRITABLE: "it is a replica, and has started writable",
+    Row.WRITABLE_AGAIN: "it is a former primary, and has started writable",
     Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
+    Row.RIVAL_BYPASSED: "privileged clients still write to this former primary",
+    Row.PROMOTION_UNDONE: "a recovery has left its promotion in doubt, and it cannot be completed without a loss",
     Row.NOT_COMPARED: "it has the role `{role}`",
     Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
     Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
@@ -161,11 +164,10 @@ def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, reason, compared_with)
 
 
-def undo(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Make it read-only. Its claim then ends, or it is a `rival` if it has taken writes."""
-    reason = "a recovery has left its promotion in doubt, and it cannot be completed without a loss"
+def stop_writes(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Make it read-only, without a comparison. It is then a `rival` if it has taken writes, or its claim ends."""
     # A fence with a comparison would make it `diverged`, and so give up its writes without an operator.
-    yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, reason)
+    yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, _REASONS[row])
 
 
 def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:

@@ -127,7 +127,7 @@ class MemberRecord:
         return replace(self, skipped=",".join(sorted(gtids)))
 
     def unconfirmed(self) -> MemberRecord:
-        """Return it without a process, so that no restart is noticed."""
+        """Return it without a process, so that it is never classified as restarted."""
         return replace(self, process=0, last_process=self.process or self.last_process)
 
     def with_data_of_primary(self) -> MemberRecord:

@@ -37,7 +37,15 @@ from services.recovery.core.procedures.refusals import Obstacle, refused, why_no
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
 from services.recovery.core.safety.loss import why_crash_may_lose
-from services.recovery.core.servers.positions import applied_all, by_position, channel_from, lag_of, missing
+from services.recovery.core.servers.positions import (
+    applied_all,
+    by_position,
+    channel_from,
+    executed,
+    lag_of,
+    missing,
+    without,
+)
 from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.block import BlockResult, block_step, long_writes_step
@@ -47,7 +55,7 @@ from services.recovery.core.steps.demote import demote_step
 from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.steps.promote import PromoteResult
-from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.mysql.gtid import GtidSet, abbreviated, parse_gtid_set
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -303,9 +311,9 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
         mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.replica_set.by_gtid
         remedy = f", as other replicas do: `primacy server replication gtid {target.key} on`" if mixed else ""
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
-    without = why_no_source(target)
-    if without is not None and (positions or len(situation.replicas) > 1):
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {without[1]}"
+    no_source = why_no_source(target)
+    if no_source is not None and (positions or len(situation.replicas) > 1):
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {no_source[1]}"
     if not target.replicating:
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: it does not replicate"
     mismatch = _why_other_source(situation, target)
@@ -319,6 +327,10 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     if not situation.force and (reason := _why_write_is_skipped(choice, target)):
         remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}; {remedy}"
+    if not positions and (surplus := _surplus(situation, choice, target)):
+        remedy = f"`primacy server rebuild {target.key}` exports and removes them"
+        reason = f"it has errant transactions ({abbreviated(str(surplus))}); {remedy}"
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     policy, loss = situation.policy, _loss(situation, target)
     if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
@@ -331,6 +343,17 @@ def _why_write_is_skipped(choice: Choice, target: Instance) -> str:
         return f"it has skipped {skipped}, which would be lost"
     written = choice.replica_set.skipped_of(target)
     return written and f"it has written {written}, which other servers would skip"
+
+
+def _surplus(situation: Situation, choice: Choice, target: Instance) -> GtidSet | None:
+    """Return the errant transactions that keep a replica from ever being exactly at the position of the primary.
+
+    The check after the block would find them too, but by then the logins have passed them on to other replicas.
+    """
+    errant = choice.replica_set.holdings[target.key].errant
+    if errant is None or target.key in situation.primary.sources:  # The primary receives those of its co-primary.
+        return None
+    return without(errant, executed(situation.primary))
 
 
 def _loss(situation: Situation, target: Instance) -> Loss:
