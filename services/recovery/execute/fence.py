@@ -80,15 +80,30 @@ def fence(work: Work[FenceCommand]) -> StepResult:
     result = _make_read_only(work)
     if not isinstance(result, FenceResult) or result.reading is None:
         return result
+    if not work.command.urgent:
+        result = _with_history(work, result)
     if not work.session.dialect.mariadb:
-        is_relevant = result.wrote is False and not work.command.urgent
-        return replace(result, was_shut_down=work.session.was_shut_down(result.reading)) if is_relevant else result
+        return result
+    assert result.reading is not None
     if work.command.urgent or not result.reading.replicating or work.instance.overrides_fence:
         return _judged(work, result)
     try:
         return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
     except StillWritten as written:
         return _judged(work, replace(result, outcome=f"{result.outcome}; {written.error}", reading=work.read()))
+
+
+def _with_history(work: AnyWork, fenced: FenceResult) -> FenceResult:
+    """Return a fence with the facts that show whether clients may have seen the last commits of its server."""
+    session, server = work.session, fenced.reading
+    assert server is not None
+    has_ended_wait = any(isinstance(sent, SetSemiSync) for sent in fenced.operations or work.command.step.operations)
+    is_waiting = session.dialect.mariadb and session.read_semi_sync(server).semi_sync.source_enabled
+    fenced = replace(fenced, was_waiting=has_ended_wait or bool(is_waiting))
+    if fenced.wrote is not False:
+        return fenced
+    was_shut_down = None if session.dialect.mariadb else session.was_shut_down(server)
+    return replace(fenced, was_shut_down=was_shut_down, log_end=session.end_of_log())
 
 
 def _make_read_only(work: AnyWork) -> StepResult:

@@ -46,6 +46,11 @@ class BinlogPosition(Value, frozen=True):
         """Return whether this position is strictly after `other` in the same log (base name, number, offset)."""
         return self._key() > other._key()
 
+    def files_after(self, other: BinlogPosition) -> int | None:
+        """Return how many files of a log have been started since a position; None: it is of another log."""
+        (base, number, _), (other_base, other_number, _) = self._key(), other._key()
+        return number - other_number if base == other_base else None
+
     def _key(self) -> tuple[str, int, int]:
         base, _, number = self.file.rpartition(".")
         is_number = number.isdecimal() and len(number) < 20  # A hostile server can report any name.

@@ -21,6 +21,7 @@ from services.shared.mysql.extra_transactions import (
     skipped_writes,
 )
 from services.shared.mysql.gtid import MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, replica, uuid
 
@@ -28,13 +29,15 @@ U = uuid(1)
 EXTRA = MysqlGtidSet.parse(f"{U}:96-105")
 FAILED_OVER = NOW - timedelta(minutes=10)
 SOON, LATE = FAILED_OVER + timedelta(seconds=5), NOW + timedelta(days=300)
-BOUND = AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER, process_ended=True)
-SAME = FormerPrimaryHistory(NOW, NOW - timedelta(hours=5), wrote_since_start=True)
+LOG = BinlogPosition("binlog.000009", 4)
+BOUND = AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER, True, LOG)
+SAME = FormerPrimaryHistory(NOW, NOW - timedelta(hours=5), wrote_since_start=True, was_waiting=True)
 """The process that was the primary: it hung and woke up."""
 
 
-def anew(wrote: bool | None, *, was_shut_down: bool | None = False) -> FormerPrimaryHistory:
-    return FormerPrimaryHistory(NOW, NOW - timedelta(minutes=1), wrote, was_shut_down)
+def anew(wrote: bool | None, *, was_shut_down: bool | None = False, starts: int = 1) -> FormerPrimaryHistory:
+    log_end = BinlogPosition(f"binlog.{9 + starts:06d}", 200)
+    return FormerPrimaryHistory(NOW, NOW - timedelta(minutes=1), wrote, was_shut_down, log_end=log_end)
 
 
 NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
@@ -48,6 +51,10 @@ CASES = [
     pytest.param(BOUND, anew(True), ("", ALL, ""), id="started anew and took writes"),
     pytest.param(BOUND, anew(None), ("", POSSIBLY, NEVER), id="started anew, writes not known"),
     pytest.param(replace(BOUND, process_ended=False), SAME, (NEVER, POSSIBLY, ""), id="fenced before its timeout"),
+    pytest.param(BOUND, anew(False, starts=2), ("", POSSIBLY, NEVER), id="started twice"),
+    pytest.param(
+        replace(BOUND, process_ended=False), replace(SAME, was_waiting=False), ("", POSSIBLY, NEVER), id="wait ended"
+    ),
     pytest.param(BOUND, SAME, ("", ALL, ""), id="restarted before the failover found the bound"),
     pytest.param(
         AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER),

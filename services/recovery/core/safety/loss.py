@@ -428,9 +428,8 @@ def actual_loss(
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
     extra = recovery.extra
     if extra is None or not is_same_classification(extra, only_there):
-        history = FormerPrimaryHistory(
-            former.reading.last_checked_time, start_time(former), fence.wrote, fence.was_shut_down
-        )
+        times = former.reading.last_checked_time, start_time(former)
+        history = FormerPrimaryHistory(*times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end)
         extra = classify_errant(only_there, acknowledged, history)
     doubt = _why_forked(cluster, former) or _why_set_back(cluster, former, primary)
     return Loss(state, str(only_there), proof, acknowledged=acknowledged).with_doubt(doubt), extra
@@ -521,13 +520,15 @@ class FormerPrimaryHistory:
     Attributes:
         start_time: When the process that was fenced had started; None = not read.
         wrote_since_start: That process has written transactions of its own to its binary log; None = not known.
-        was_shut_down: MySQL was shut down normally after its last own transaction; None = not known.
+        was_shut_down, was_waiting, log_end: See `FenceResult`.
     """
 
     fenced_time: datetime | None
     start_time: datetime | None
     wrote_since_start: bool | None
     was_shut_down: bool | None = None
+    was_waiting: bool | None = None
+    log_end: BinlogPosition | None = None
 
 
 def classify_errant(
@@ -620,7 +621,7 @@ def _why_bound_ends(
     if acknowledged.until_time is not None and ended >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
     if not has_restarted:
-        return "", False
+        return "" if history.was_waiting else "an operator or an earlier fence has ended its wait for replicas", False
     if mysql and not acknowledged.process_ended:  # A shutdown that hangs on its network and is killed leaves no trace.
         return "it ended after the failover, and a normal shutdown of MySQL acknowledges waiting commits", True
     if history.wrote_since_start:
@@ -631,6 +632,9 @@ def _why_bound_ends(
         return "it was shut down normally, at which MySQL acknowledges waiting commits", True
     if mysql and history.was_shut_down is None:
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
+    before, after = acknowledged.log_position, history.log_end
+    if before is None or after is None or after.files_after(before) != 1:  # Each start begins a new file.
+        return "it may have started more than once, and have taken writes in between", False
     return "", False
 
 

@@ -22,7 +22,7 @@ from services.recovery.core.steps.operations import (
     dialect_of,
 )
 from services.recovery.core.steps.read_only import refuse_writes
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
 
 
@@ -88,6 +88,8 @@ class FenceResult(StepResult):
     Attributes:
         wrote: The server has written transactions of its own to its binary log since its start; None = not known.
         was_shut_down: MySQL was shut down normally after its last own transaction; None = not known.
+        was_waiting: Its wait for replicas was enabled when the fence began; None = not read.
+        log_end: The end of its binary log, if it has not written since its start; None = not read.
         still_written: Accounts with more privileges can still write there.
         refused: The server is alive, and has refused the connection or a statement.
         locked_out: It is not read-only, because it cannot commit; but its clients are disconnected and locked out.
@@ -95,6 +97,8 @@ class FenceResult(StepResult):
 
     wrote: bool | None = None
     was_shut_down: bool | None = None
+    was_waiting: bool | None = None
+    log_end: BinlogPosition | None = None
     still_written: bool = False
     refused: bool = False
     locked_out: bool = False
