@@ -77,6 +77,8 @@ class ProbeCalls:
             self._full_ns[key], self._sources[key] = result.started_ns, sources
         elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
+        if outcome.read_only is False and outcome.settings is not None and outcome.settings.offline_mode:
+            self._full_ns.pop(key, None)  # That is an outage, and only a full probe shows its end.
 
     def forget(self, key: InstanceKey) -> None:
         """Forget how the last probes of a server ended."""
