@@ -96,6 +96,7 @@ class Operator:
         if not fleet.scenario.policy.acts and not is_whole(fleet):
             await self._primacy.insist("policy set fleet --mode act")
             await settle(fleet, _REMEDY_S)
+            has_waited = False
         for attempt in range(_MOST_REMEDIES):
             if is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster and not _has_fork(fleet):
                 return
