@@ -201,6 +201,13 @@ class Checker:
             self.orders.accepted_successor = ""  # No publication has used it up: the operator has kept the primary.
             cluster.accept(cluster.writes.keys() - server.data.rows)
             cluster.promote(server)
+        elif command.name == "server read-only" and command.values["value"] == "on" and not command.values["plan"]:
+            if (
+                server is cluster.rightful
+                and cluster.published is not None
+                and not cluster.lacking_on(cluster.published)
+            ):
+                cluster.promote_by_sql(cluster.published)  # The operator has undone a promotion by hand.
         elif command.name == "server forget":
             cluster.forgotten |= {server} if server.is_gone else set()
             cluster.accept(

@@ -787,6 +787,9 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (READ_ONLY, BY_HAND), {"record": IN_DOUBT}, Row.ADOPT, RecoveryKind.DEAD_PRIMARY,
     ),
     "the same, after further writes": ((WRITTEN_TO, BY_HAND), {"record": IN_DOUBT}, Row.PROMOTION_UNDONE, FENCE),
+    "the same, after a writable start": (
+        (READ_ONLY, replace(BY_HAND, **RESTARTED)), {"record": IN_DOUBT}, Row.PROMOTION_RESTARTED, FENCE,
+    ),
     "the same, once it is undone": (
         (WRITTEN_TO, DETACHED), {"record": IN_DOUBT}, Row.CLAIM_ENDED, RecoveryKind.RESTARTED_PRIMARY,
     ),
@@ -847,6 +850,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "primary has skipped a write": (
         (UP, A), {"record": recorded(p={"skipped": "0-1-32"}), **COPIES},
         Row.SKIP_COMPARED, {"p": Role.PRIMARY, "a": Role.DIVERGED},
+    ),
+    "has written past a write of the primary": (
+        (REORDERED, replace(PREDECESSOR, channels=(), mariadb_gtid_state=MariadbGtidState("0-1-99", "0-1-99,0-7-102"))),
+        {"record": recorded(Role.RIVAL)}, Row.WRITTEN_PAST, {"a": Role.RIVAL},
     ),
     "has skipped a write of the primary, and replicates": (
         (UP, A), {"record": recorded(a={"skipped": "0-1-32"})}, Row.SKIPPED, {"a": Role.DIVERGED},

@@ -129,6 +129,11 @@ def has_skipped(member: Member, _: DecisionInput) -> bool:
     return bool(member.record.skipped)
 
 
+def has_passed_primary(member: Member, known: DecisionInput) -> bool:
+    """MariaDB: it, or the detached server that it follows, has written past a write of the primary; this is new."""
+    return not evidence.passed_by_writes(member, known) <= member.record.skipped_gtids
+
+
 def may_have_cut_rows(member: Member, _: DecisionInput) -> bool:
     """MariaDB: a rewind has cut transactions from its log, and no check has shown that their rows are gone."""
     return member.instance is not None and needs_row_check(member.record, member.instance)
@@ -485,7 +490,9 @@ def is_uncontested(_: Member, known: DecisionInput) -> bool:
 def has_certain_successor(primary: Member, known: DecisionInput) -> bool:
     """One member is `claimed` and promoted, none is a `rival`, and a primary that responds can be compared with it."""
     match known.cluster.contenders:
-        case [successor] if successor.role is Role.CLAIMED and is_promoted(successor, known):
+        case [successor] if (
+            successor.role is Role.CLAIMED and not successor.has_restarted and is_promoted(successor, known)
+        ):
             return primary.reading is None or not isinstance(primary.compared_with(successor), Unknown)
     return False
 

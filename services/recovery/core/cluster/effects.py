@@ -31,6 +31,7 @@ _REASONS: Final = {
     Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
     Row.RIVAL_BYPASSED: "privileged clients still write to this former primary",
     Row.PROMOTION_UNDONE: "a recovery has left its promotion in doubt, and it cannot be completed without a loss",
+    Row.PROMOTION_RESTARTED: "a recovery has left its promotion in doubt, and it has started writable",
     Row.NOT_COMPARED: "it has the role `{role}`",
     Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
     Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
@@ -122,6 +123,11 @@ def inherit_doubt(member: Member, _: DecisionInput) -> MemberRecord:
 def accept_doubt(member: Member, _: DecisionInput) -> MemberRecord:
     """Its data is now that of the cluster, so it is no longer unverified; the other members are."""
     return replace(member.record, unverified=False)
+
+
+def mark_skipped(member: Member, known: DecisionInput) -> MemberRecord:
+    """Record that it skips this write. The next write of the primary would hide that."""
+    return member.record.with_skipped(member.record.skipped_gtids | evidence.passed_by_writes(member, known))
 
 
 def compare_skipped(member: Member, known: DecisionInput) -> MemberRecord:

@@ -18,7 +18,7 @@ from services.recovery.core.servers.positions import (
     received_position,
     without,
 )
-from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, written_past
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -107,6 +107,23 @@ def ahead_of(promoted: Member, known: DecisionInput) -> list[Member]:
         if member.key in holders and member.reading is not None and not member.is_forked
         if member.role is Role.PRIMARY or not cluster.banned(member.reading)
     ]
+
+
+def passed_by_writes(member: Member, known: DecisionInput) -> frozenset[str]:
+    """Return the GTIDs of a MariaDB primary that a member skips, because of the writes on a server without a source.
+
+    That server is the member itself, or the top of its chain. While it takes writes, it may still be adopted.
+    """
+    primary, top = known.primary.reading, member.instance
+    if primary is None or primary.flavor is not Flavor.MARIADB:
+        return frozenset()
+    for _ in known.cluster.others:  # A ring has no top.
+        if top is None or top.key == primary.key or not top.sources:
+            break
+        top = known.cluster.snapshot.instances.get(top.sources[0])
+    if top is None or top.key == primary.key or top.takes_writes or not known.cluster.is_current(top):
+        return frozenset()
+    return frozenset(filter(None, written_past(top, primary).split(",")))
 
 
 # A primary that has restarted.
@@ -263,15 +280,17 @@ def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
 
 
 def is_compared_with_all(known: DecisionInput) -> bool:
-    """Return whether each member was probed since the primary restarted, and none that is cut off from it is ahead."""
+    """Return whether each member was probed since the primary restarted, and none that is cut off from it is ahead.
+
+    As in `lost_in_restart`, a forked member does not count: it cannot replace the primary, and keeps its data.
+    """
     cluster, reading = known.cluster, known.primary.reading
     assert reading is not None
     probe_times = [replica.reading.last_checked_time for replica in cluster.snapshot.direct_replicas(reading.key)]
     is_probed = all(time is not None and not started_after(reading, time) for time in probe_times)
     if not is_probed or cluster.awaits_reading:
         return False
-    behind = abandoned(known.situation(reading.key), reading)
-    ahead = (member.reading for member in cluster.responding if member.reading and member.key in behind)
+    ahead = (member.reading for member in ahead_of_primary(known) if member.reading and not member.is_forked)
     return all(_is_fed(server, reading) for server in ahead)
 
 

@@ -62,7 +62,7 @@ class MemberRecord:
         stop_cause: None = its replication was running when it was last read.
         forked_by: The `Setback.process` of the primary, if that setback is the only reason for `forked`; else 0.
         last_process: While `process` is 0, the last value that it had. Setbacks up to that process are settled.
-        skipped: MariaDB: GTIDs that a primary wrote before its promotion, and that this member never receives.
+        skipped: MariaDB: GTIDs of a primary that this member never receives, because its position is past them.
         rewound, rewind_id: The GTID set that a rewind was ordered to cut from its log, and that recovery. Empty: there
             was none, or its rows are known to be gone.
         claimed_by_recovery: Of a `claimed` member: it was read-only until a recovery began to promote it. Consensus

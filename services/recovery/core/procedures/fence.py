@@ -30,8 +30,9 @@ def _set_read_only(run: Run) -> Procedure[bool]:
     MySQL disables semi-sync.
     """
     server = run.old_primary
-    is_replica = bool(server.sources) and server.key not in run.situation().cluster.replaced
-    is_closed_primary = run.cluster.is_closed and run.cluster.role_of(server.key) is Role.PRIMARY
+    is_primary = run.cluster.role_of(server.key) is Role.PRIMARY  # A power cut may have restored its channel.
+    is_replica = bool(server.sources) and not is_primary and server.key not in run.situation().cluster.replaced
+    is_closed_primary = run.cluster.is_closed and is_primary
     if not (server.writable and (is_closed_primary or (is_replica and dialect_of(server).mariadb))):
         return False
     return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done

@@ -43,11 +43,7 @@ class LateFences:
         run, recovery = self._run, self._run.recovery
         server = former or run.old_primary
         fences = [step for step in recovery.steps if (step.kind, step.instance) == (StepKind.FENCE, server.key)]
-        is_settled = bool(fences) and fences[-1].state in (StepState.RUNNING, StepState.DONE)
-        if former is None and is_settled and run.situation().is_fenced_from_outside:
-            # Such a fence ends with a restart. Discovery's reading of a stalled server may be older than it.
-            seen_time, fenced_time = instance_of(run.snapshot, server.key).reading.last_seen_time, fences[-1].end_time
-            is_settled = seen_time is None or fenced_time is None or seen_time < fenced_time
+        is_settled = bool(fences) and self._is_in_force(fences[-1], server.key)
         is_too_soon = server.key in self._start_times and run.now < self._start_times[server.key] + _FENCE_PAUSE
         if is_settled or is_too_soon or len(fences) >= _MOST_FENCES or not self._must_fence(server, fences):
             return None
@@ -58,6 +54,17 @@ class LateFences:
                 fence_step(server), instance=server, urgent=recovery.successor is None, interrupts=is_busy
             )
         return FenceCommand(final_fence_step(server), instance=server, background=True)
+
+    def _is_in_force(self, fence: Step, server: InstanceKey) -> bool:
+        """Return whether a fence is running, or is done and no later reading shows that a restart has ended it."""
+        run = self._run
+        discovered = instance_of(run.snapshot, server)
+        seen_time = discovered.reading.last_seen_time
+        if fence.state is not StepState.DONE or fence.end_time is None or seen_time is None:
+            return fence.state in (StepState.RUNNING, StepState.DONE)
+        if server == run.recovery.failed and run.situation().is_fenced_from_outside:
+            return seen_time < fence.end_time  # Any answer comes from a new process.
+        return not discovered.writable or seen_time - (discovered.reading.latency or timedelta()) < fence.end_time
 
     def _must_fence(self, server: Instance, fences: Sequence[Step]) -> bool:
         recovery, is_promoted = self._run.recovery, self._run.is_done(StepKind.PROMOTE)
