@@ -202,12 +202,9 @@ class Checker:
             cluster.accept(cluster.writes.keys() - server.data.rows)
             cluster.promote(server)
         elif command.name == "server read-only" and command.values["value"] == "on" and not command.values["plan"]:
-            if (
-                server is cluster.rightful
-                and cluster.published is not None
-                and not cluster.lacking_on(cluster.published)
-            ):
-                cluster.promote_by_sql(cluster.published)  # The operator has undone a promotion by hand.
+            primary = cluster.published
+            if primary is not None and server is cluster.rightful and not cluster.lacking_on(primary):
+                cluster.promote_by_sql(primary)  # The operator has undone a promotion by hand.
         elif command.name == "server forget":
             cluster.forgotten |= {server} if server.is_gone else set()
             cluster.accept(

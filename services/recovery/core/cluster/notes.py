@@ -30,6 +30,7 @@ from services.shared.mysql.extra_transactions import (
     newest_by_server,
     skipped_writes,
     why_cannot_catch_up,
+    written_as_replica,
 )
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
@@ -141,7 +142,8 @@ def notes_of_publication(
         elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
             notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
-            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
+            forked = member.forked or (recovery is not None and _has_split_writes(server, servers, recovery))
+            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA, forked=forked))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
     if replaced is not None and replaced.server_uuid != primary.server_uuid:
         inherited = _inherited(primary, replaced)
@@ -150,6 +152,17 @@ def notes_of_publication(
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
     return notes if record is None else _with_skipped(notes, record, servers, primary, recovery)
+
+
+def _has_split_writes(server: Instance, servers: Sequence[Instance], recovery: Recovery) -> bool:
+    """Return whether a successor has caught up from a MariaDB replica that has errant writes.
+
+    It receives only those after its position, and their GTIDs then hide the earlier ones.
+    """
+    former = next((other for other in servers if other.key == recovery.failed), None)
+    if server.key != recovery.interim or former is None or server.key in former.sources:
+        return False
+    return bool(written_as_replica(server, former))
 
 
 def _inherited(successor: Instance, replaced: MemberRecord) -> str:
