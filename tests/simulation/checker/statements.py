@@ -65,6 +65,11 @@ def health_on(node: Node, cluster: Cluster) -> health_pb2.ClusterHealth:
     return verdicts.get(cluster.cluster_id, health_pb2.ClusterHealth())
 
 
+def _is_about_to_apply(primary: Server, write: Write) -> bool:
+    """A co-primary keeps its channel at its promotion, so it may be what has acknowledged a write."""
+    return primary.channel.replicates and any(entry.transaction.row == write.row for entry in primary.data.relay_log)
+
+
 class Statements:
     """The checks of records, verdicts and results."""
 
@@ -96,6 +101,7 @@ class Statements:
             and is_of_replaced
             and write.server not in self._reopened
             and write.row not in cluster.rightful.data.rows
+            and not _is_about_to_apply(cluster.rightful, write)
             and write.server not in cluster.touched
         ):
             promotion.lost.append(write)
