@@ -12,6 +12,7 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
+import pymysql
 import pytest
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
@@ -126,13 +127,16 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
         fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=(*options, acknowledges))
         p, by_port = fleet.primary, {server.port: server for server in fleet}
         async with managed(fleet, tmp_path) as suite:
-            await suite.set_policy(rebuild_unacknowledged=True, block_period=timedelta(seconds=1))
+            await suite.set_policy(
+                durability=Durability.STRICT, rebuild_unacknowledged=True, block_period=timedelta(seconds=1)
+            )
             assert "never rebuilt" in (await run(suite, f"server rebuild {p.endpoint}")).err
 
-            p.kill()
+            await newest(suite, pb.RECOVERY_KIND_RECONCILE)
+            await eventually(lambda: is_healthy(suite), within=60)
+            await crash_with_waiting_commit(suite, fleet)
             second = by_port[key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port]
             await insert(second, 2)
-            await add_unacknowledged_row(p, source)
             await p.start("--read-only")
             async with supervised(p):
                 rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
@@ -214,15 +218,29 @@ async def test_refusal_has_the_statements_that_apply_a_delayed_relay_log(flavor:
         await eventually(lambda: has_rows(r, 1, 2), within=30)
 
 
-async def add_unacknowledged_row(server: LabInstance, source: str) -> None:
-    """Give a dead primary a transaction that no replica has, while primacy cannot connect to it."""
+async def crash_with_waiting_commit(suite: Suite, fleet: Fleet) -> None:
+    """Kill the primary while the commit of row 4711 waits, which no replica has received."""
+    assert (await run(suite, "setting set recoveries off --reason test")).code == 0
+    for replica in fleet.replicas:
+        await replica.execute("STOP REPLICA IO_THREAD")
+    commit = asyncio.create_task(fleet.primary.execute("INSERT INTO app.writes (id) VALUES (4711)", timeout_s=60))
+    waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for semi-sync%'"
+    await eventually(lambda: fleet.primary.query(waiting), within=30)
+    fleet.primary.kill()
+    with pytest.raises(pymysql.OperationalError):
+        await commit
+    for replica in fleet.replicas:
+        await replica.execute("START REPLICA IO_THREAD")
+    assert (await run(suite, "setting set recoveries on --reason test")).code == 0
+
+
+async def add_errant_row(server: LabInstance) -> None:
+    """Give a dead MySQL primary a transaction that no replica has, while primacy cannot connect to it."""
     port = server.listen_port
     with socket.create_server((server.host, 0)) as unused:
         server.listen_port = unused.getsockname()[1]
-    await server.start(f"--loose-rpl-semi-sync-{source}-enabled=OFF")
+    await server.start("--loose-rpl-semi-sync-source-enabled=OFF")
     await insert(server, 4711)
-    if server.flavor is Flavor.MYSQL:  # Its normal shutdown acknowledges waiting commits.
-        server.kill()
     await server.shutdown()
     server.listen_port = port
 
@@ -391,7 +409,7 @@ async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: P
             await suite.set_policy(rebuild_automatically=True)
             p.kill()
             await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
-            await add_unacknowledged_row(p, "source")
+            await add_errant_row(p)
             await p.start("--read-only")
             automatic = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
             assert "app.in_myisam" in automatic.error
