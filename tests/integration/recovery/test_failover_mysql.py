@@ -30,7 +30,8 @@ async def is_writable(instance: LabInstance) -> bool:
 
 
 async def one_closed(node: SuiteNode) -> pb.Recovery | None:
-    found = await node.recoveries()
+    """Return the newest recovery if it has ended. A reconnection may precede the failover of a silent primary."""
+    found = [recovery for recovery in await node.recoveries() if recovery.kind != pb.RECOVERY_KIND_RECONNECT]
     return found[0] if found and found[0].state != pb.Recovery.STATE_RUNNING else None
 
 
