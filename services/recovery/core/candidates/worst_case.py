@@ -6,8 +6,10 @@ Between two readings any replica can be ahead of the others, so their present po
 from __future__ import annotations
 
 import enum
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from functools import reduce
 from typing import Final, NamedTuple
 
@@ -17,6 +19,7 @@ from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, hands
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.replicate_from import configured_delay
 from services.shared.mysql.gtid import difference
 from services.shared.registry.durability import may_acknowledge, never_falls_back
 from services.shared.topology.channel import ThreadState
@@ -27,7 +30,10 @@ from services.shared.topology.value import altered
 
 _LAST_WRITE: Final = {Flavor.MYSQL: "ffffffff-ffff-ffff-ffff-ffffffffffff:1", Flavor.MARIADB: "4294967295-1-1"}
 """A transaction that no server has."""
-_LOSS_OF_ONE: Final = Loss(LossState.BOUNDED, transaction_count=1)
+_APPLY_TIMEOUT: Final = timedelta(seconds=10)
+"""How long a failover waits by default for an applier without progress."""
+_LOSS_OF_MANY: Final = Loss(LossState.BOUNDED, transaction_count=sys.maxsize)
+"""Nothing limits how far one replica can be ahead of the others, so its last writes can exceed any bound."""
 
 
 class Harm(enum.Enum):
@@ -67,11 +73,13 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
         if hands_over(replica_set, replica, usual):
             continue
         result = choose(_with_last_write(replica_set, replica)).best
+        if result is not None and _stays_delayed(result.candidate):
+            result = None
         if result is not None:
             yield from _of_outcome(replica_set, result, replica)
         if result is None or result.behind > usual.behind:
             case = f"if only {replica.key} has the last write"
-            if replica_set.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_ONE, policy):
+            if replica_set.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_MANY, policy):
                 text = f"{case}, a failover would be refused, because it can be neither promoted nor a donor"
                 yield Weakness(Harm.REFUSED, replica.key, text)
             elif may_acknowledge(replica):
@@ -80,6 +88,11 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
     if _has_no_spare_acknowledger(replica_set, receiving):
         text = f"no commit on {primary.key} would complete after the failure of one acknowledging replica"
         yield Weakness(Harm.COMMITS_WAIT, primary.key, text)
+
+
+def _stays_delayed(candidate: Instance) -> bool:
+    """Return whether a failover would give up on a candidate: MariaDB deletes its relay log if the delay is removed."""
+    return candidate.flavor is Flavor.MARIADB and (configured_delay(candidate) or timedelta()) > _APPLY_TIMEOUT
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:
