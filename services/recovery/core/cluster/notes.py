@@ -159,10 +159,10 @@ def _has_split_writes(server: Instance, servers: Sequence[Instance], recovery: R
 
     It receives only those after its position, and their GTIDs then hide the earlier ones.
     """
-    former = next((other for other in servers if other.key == recovery.failed), None)
-    if server.key != recovery.interim or former is None or server.key in former.sources:
+    if server.key != recovery.interim:
         return False
-    return bool(written_as_replica(server, former))
+    former = next((other for other in servers if other.key == recovery.failed), None)
+    return former is not None and server.key not in former.sources and bool(written_as_replica(server, former))
 
 
 def _inherited(successor: Instance, replaced: MemberRecord) -> str:
