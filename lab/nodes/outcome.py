@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 import grpc
+from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from lab import Fleet, LabInstance
@@ -137,3 +138,9 @@ async def assert_stays_outside_its_group(suite: Suite, member: LabInstance) -> N
     await eventually(is_refused, within=40, message=suite.logs)
     assert not await is_writable(member)
     assert not [recovery for recovery in await node.recoveries() if recovery.steps]
+
+
+async def is_strict_in_force(node: SuiteNode) -> bool:
+    """Return whether the registry records that strict durability has taken effect in the only cluster."""
+    listed = await node.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
+    return any(state.strict for state in listed.durability_states)

@@ -21,6 +21,7 @@ from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.operator import Operator
+from lab.nodes.outcome import is_strict_in_force
 from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import has_received_all, is_replicating
@@ -124,7 +125,10 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
     options = (f"--rpl-semi-sync-{source}-timeout=86400000", f"--rpl-semi-sync-{source}-wait-point=AFTER_SYNC")
     acknowledges = f"--rpl-semi-sync-{'replica' if flavor is Flavor.MYSQL else 'slave'}-enabled=ON"
     async with Lab() as lab:
-        fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=(*options, acknowledges))
+        fleet = await lab.deploy(
+            "p -> r1 r2", flavor=flavor, semi_sync=True, options=(*options, acknowledges, "--read-only=ON")
+        )
+        await fleet.primary.execute("SET GLOBAL read_only = OFF")
         p, by_port = fleet.primary, {server.port: server for server in fleet}
         async with managed(fleet, tmp_path) as suite:
             await suite.set_policy(
@@ -132,7 +136,7 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
             )
             assert "never rebuilt" in (await run(suite, f"server rebuild {p.endpoint}")).err
 
-            await newest(suite, pb.RECOVERY_KIND_RECONCILE)
+            await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
             await eventually(lambda: is_healthy(suite), within=60)
             await crash_with_waiting_commit(suite, fleet)
             second = by_port[key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port]

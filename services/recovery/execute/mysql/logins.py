@@ -149,8 +149,10 @@ class LoginChecks:
             logins.servers = [server for server in topology.members(cluster_id) if self._is_checked(server)]
             accounts = {server.key: _accounts_of(server) for server in logins.servers}
             upstreams = [self._password_checks(server) for server in logins.servers]
-            if logins.basis != (accounts, password, upstreams):
-                logins.basis, logins.valid_until_s = (accounts, password, upstreams), 0.0
+            policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
+            basis = accounts, password, upstreams, [(policy.is_strict, policy.rebuild_by_hook) for policy in policies]
+            if logins.basis != basis:
+                logins.basis, logins.valid_until_s = basis, 0.0
                 logins.due_s = min(logins.due_s, now_s)
                 logins.problems = {key: problem for key, problem in logins.problems.items() if key in accounts}
                 logins.users.clear()
