@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -12,11 +14,13 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import source_of, writable
+from lab.nodes.outcome import is_strict_in_force, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import is_replicating, replicate
-from services.shared.registry.policy import WithoutObservers
+from services.shared.registry.durability import NO_FALLBACK
+from services.shared.registry.policy import Durability, WithoutObservers
 from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 
@@ -125,6 +129,36 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         restarted = await ended(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, r1)
         assert restarted.state == recovery_pb2.Recovery.STATE_SUCCEEDED, restarted
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000002)")
+
+
+@pytest.mark.mariadb
+async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with_its_wait(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, semi_sync=True)
+    p = fleet.primary
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet)
+
+        async def has_readiness(reason: str) -> bool:
+            assert (await suite.node(1).health()).clusters[0].conditions[-1].reason == reason
+            return True
+
+        await eventually(partial(has_readiness, ""), within=30, retry_on=IndexError)
+        await suite.set_policy(  # No failover starts.
+            durability=Durability.STRICT, min_observers=2, without_observers=WithoutObservers.WAIT
+        )
+        await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
+        await eventually(partial(has_readiness, "starts-writable"), within=30)  # Routine logins are a minute apart.
+
+        await p.restart()  # Writable, and with the stock timeout of semi-sync.
+
+        fenced = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
+        await ended(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, p)
+        assert int(await p.variable("rpl_semi_sync_master_timeout")) >= NO_FALLBACK / timedelta(milliseconds=1)
+        await p.execute("INSERT INTO app.writes (id) VALUES (1000000)", timeout_s=30)
+        assert await writable(tuple(fleet)) == [p]
 
 
 async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is_fenced(

@@ -8,8 +8,9 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from lab.nodes.registry_items import downtime_item
+from lab.nodes.registry_items import downtime_item, registry_after
 from services.recovery.core.cluster import decide
 from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.decision import Decision, Row
@@ -28,10 +29,12 @@ from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.safety.durability import FOREVER
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -92,12 +95,15 @@ def decided(
     findings: tuple[Finding, ...] = (),
     is_drifting: bool = False,
     tail: str = "",
+    remembered: DurabilityState | None = None,
     **more: Any,
 ) -> Decision:
     """Return the decision about a cluster whose record has `p` as the primary, and this role for `a`."""
     record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{role.value: A})
     node = node_with(*servers, **{"record": record, **more})
     node.node_state.change_findings(findings, (), first=True)
+    if remembered is not None:
+        node.node_state.change_registry(registry_after(node.node_state.registry, remembered), complete=True)
     if tail:
         return decide.decide(replace(node.app.decisions._known_about(CLUSTER), tails={A.key: tail}))
     return node.app.decisions.decision_for(CLUSTER, is_drifting=is_drifting)
@@ -694,7 +700,25 @@ WAITED = AcknowledgedTransactions(
 )
 STARTING: dict[str, Any] = {"record": recorded(Role.DEPOSED, a={"acknowledged": WAITED}), "tail": f"{A.server_uuid}:1"}
 COPIED = {"uncompared_copy": CopyMethod.CLONE}
+WAS_STRICT: dict[str, Any] = {
+    "durability": Durability.STRICT,
+    "remembered": DurabilityState(cluster_id=CLUSTER, primary=key_to_proto(P), wait_count=1, strict=True),
+}
+WITHOUT_WAIT = replace(UP, semi_sync=replace(SEMI_SYNC, source_enabled=False, source_status=False), **RESTARTED)
 BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
+    "strict primary starts without semi-sync": ((WITHOUT_WAIT, A), WAS_STRICT, Row.STARTED_WITHOUT_WAIT, FENCE),
+    "strict primary starts with a fallback": (
+        (replace(UP, semi_sync=replace(SEMI_SYNC, timeout=timedelta(seconds=10)), **RESTARTED), A), WAS_STRICT,
+        Row.STARTED_WITHOUT_WAIT, FENCE,
+    ),
+    "strict primary starts with its wait": (
+        (replace(UP, semi_sync=replace(SEMI_SYNC, timeout=FOREVER), **RESTARTED), A), WAS_STRICT,
+        Row.RESTART_CONFIRMED, {"p": Role.PRIMARY},
+    ),
+    "strict primary starts without semi-sync, and would not be reopened": (
+        (WITHOUT_WAIT, A), {**WAS_STRICT, "reopen_restarted_primary": False}, Row.RESTART_CONFIRMED,
+        {"p": Role.PRIMARY},
+    ),
     "its rewind is not checked, and it is attached by hand": (
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
         {"record": recorded(Role.FENCED, a={"rewound": "0-99-101"})}, Row.NOT_ROLLED_BACK, {"a": Role.DIVERGED},

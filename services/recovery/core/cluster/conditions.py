@@ -20,7 +20,7 @@ from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.replicate_from import why_out_of_order
 from services.shared.mysql.extra_transactions import Same, Unknown, compare
-from services.shared.registry.durability import never_falls_back
+from services.shared.registry.durability import NO_FALLBACK, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.process import ProcessMatch, match_process
@@ -541,9 +541,21 @@ def is_closed(_: Member, known: DecisionInput) -> bool:
 
 
 def is_ready(primary: Member, known: DecisionInput) -> bool:
-    """It is writable, or read-only if writes are closed, and needs no reopening."""
-    is_as_intended = primary.is_read_only if known.cluster.is_closed else is_writable(primary, known)
+    """It is writable and has its strict wait, or is read-only if writes are closed, and needs no reopening."""
+    is_open = is_writable(primary, known) and not has_lost_wait(primary, known)
+    is_as_intended = primary.is_read_only if known.cluster.is_closed else is_open
     return is_as_intended and not needs_reopening(primary, known)
+
+
+def has_lost_wait(primary: Member, known: DecisionInput) -> bool:
+    """It has restarted without the wait of strict durability, and primacy may reopen it with that wait."""
+    assert primary.reading is not None
+    if not primary.has_restarted or is_only_watched(primary, known):
+        return False
+    semi_sync = primary.reading.semi_sync
+    is_lost = semi_sync.source_enabled is False or (semi_sync.timeout is not None and semi_sync.timeout < NO_FALLBACK)
+    may_reopen = known.policy_of(primary.key).reopen_restarted_primary
+    return is_lost and may_reopen and bool(before_writes(known.situation(primary.key), primary.reading))
 
 
 def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:

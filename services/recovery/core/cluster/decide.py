@@ -167,6 +167,7 @@ OF_PRIMARY: Final[Sequence[Rule[Call]]] = (
     Rule(Row.SILENT_REPLICA, PRIMARY, NEW_PROCESS, [it.may_be_behind_silent_replica], do.advise_start),
     Rule(Row.FAILED, PRIMARY, ANY, [it.has_failed], do.follow_findings),
     Rule(Row.WRITES_CLOSED, PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
+    Rule(Row.STARTED_WITHOUT_WAIT, PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_wait], do.fence),
     Rule(Row.REOPEN, PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen),
     Rule(Row.WRITES_OWED, PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
     Rule(Row.FENCE_IN_FLIGHT, PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),

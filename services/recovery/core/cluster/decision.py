@@ -100,6 +100,7 @@ class Row(enum.Enum):
     SILENT_REPLICA = enum.auto()
     FAILED = enum.auto()
     WRITES_CLOSED = enum.auto()
+    STARTED_WITHOUT_WAIT = enum.auto()
     REOPEN = enum.auto()
     WRITES_OWED = enum.auto()
     FENCE_IN_FLIGHT = enum.auto()

@@ -35,6 +35,7 @@ _REASONS: Final = {
     Row.NOT_COMPARED: "it has the role `{role}`",
     Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
     Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
+    Row.STARTED_WITHOUT_WAIT: "it has started writable, and its commits do not wait as strict durability requires",
     Row.WRITES_OWED: "a recovery has left it read-only, or with a channel",
     Row.FENCE_IN_FLIGHT: "a statement of a recovery that was not rolled back may still reach it",
     Row.OTHER_WRITER: "another server has the address of the primary",
