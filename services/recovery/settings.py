@@ -10,6 +10,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 from pydantic_settings import SettingsConfigDict
 
 from services.recovery.core.model.hooks import NO_HOOKS, Hooks
+from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.integrations.publish.key_value_entries import StoreAddress
@@ -56,7 +57,7 @@ class RecoverySettings(MysqlAccess):
     policy: Mode = Mode.ACT
     """`observe` and `advise`: never change a server, not even on request. `act`: recover automatically and on request,
     if the cluster's policy also allows it. A policy can restrict this setting, never extend it."""
-    apply_timeout: PositiveDuration = timedelta(seconds=10)
+    apply_timeout: PositiveDuration = DEFAULT_APPLY_TIMEOUT
     """In a failover: longest time without progress while the chosen replica applies its relay log. In a switchover: the
     longest wait in total."""
     write_block: PositiveDuration = timedelta(seconds=5)

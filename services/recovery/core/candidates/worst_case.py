@@ -18,6 +18,7 @@ from services.recovery.core.candidates.eligibility import loss_veto
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, hands_over, why_no_acknowledger
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.servers.replicate_from import configured_delay
 from services.shared.mysql.gtid import difference
@@ -30,8 +31,6 @@ from services.shared.topology.value import altered
 
 _LAST_WRITE: Final = {Flavor.MYSQL: "ffffffff-ffff-ffff-ffff-ffffffffffff:1", Flavor.MARIADB: "4294967295-1-1"}
 """A transaction that no server has."""
-_APPLY_TIMEOUT: Final = timedelta(seconds=10)
-"""How long a failover waits by default for an applier without progress."""
 _LOSS_OF_MANY: Final = Loss(LossState.BOUNDED, transaction_count=sys.maxsize)
 """Nothing limits how far one replica can be ahead of the others, so its last writes can exceed any bound."""
 
@@ -92,7 +91,7 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
 
 def _stays_delayed(candidate: Instance) -> bool:
     """Return whether a failover would give up on a candidate: MariaDB deletes its relay log if the delay is removed."""
-    return candidate.flavor is Flavor.MARIADB and (configured_delay(candidate) or timedelta()) > _APPLY_TIMEOUT
+    return candidate.flavor is Flavor.MARIADB and (configured_delay(candidate) or timedelta()) > DEFAULT_APPLY_TIMEOUT
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:

@@ -26,7 +26,7 @@ from services.recovery.core.cluster.situation import instance_of, is_absent, sil
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
 from services.recovery.core.procedures.changes.procedure import change_topology
 from services.recovery.core.procedures.failover import failover
@@ -116,7 +116,7 @@ class RecoveryMachine:
     def __init__(
         self,
         recovery: Recovery,
-        apply_timeout: timedelta = timedelta(seconds=10),
+        apply_timeout: timedelta = DEFAULT_APPLY_TIMEOUT,
         cluster: Cluster | None = None,
         side_effects: SideEffects = NO_SIDE_EFFECTS,
         *,

@@ -16,6 +16,8 @@ from services.shared.topology.key import InstanceKey
 
 AUTOMATIC: Final = "automatic"
 """The requester of a recovery that started automatically."""
+DEFAULT_APPLY_TIMEOUT: Final = timedelta(seconds=10)
+"""How long a promotion waits for an applier without progress, unless the setting or the request differs."""
 PREEMPTED_BY: Final = "the recovery of "
 """Start of `cancelled_by` if a more urgent recovery was the cause, and not an operator."""
 
