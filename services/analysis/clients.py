@@ -134,6 +134,7 @@ def ended_in(records: Iterable[journal_pb2.RecoveryRecord]) -> Iterator[EndedRec
                 RivalLoss(key_from_proto(rival.instance), rival.server_uuid, rival.gtid_set)
                 for rival in recovery.loss.rivals
             ),
+            successor_server_uuid=recovery.successor_server_uuid,
         )
 
 

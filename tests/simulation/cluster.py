@@ -149,12 +149,17 @@ class Cluster:
     def has_started_as_primary(self, replica: Server) -> bool:
         """Return whether a replica has started writable and without a channel, and has writes that the primary lacks.
 
-        No reading distinguishes it from one that a person has promoted.
+        No reading distinguishes it from one that a person has promoted, also if no client has seen them committed.
         """
         if replica.data.channel is not None or replica in (self.rightful, *self.replaced, *self.strays):
             return False
-        writes = (self.writes[row] for row in self.own_rows(replica) & self.writes.keys())
-        return any(write.server is replica and write.is_after_restart for write in writes)
+        own_rows = self.own_rows(replica)
+        writes = (self.writes[row] for row in own_rows & self.writes.keys())
+        logged = (entry for entry in replica.data.history if entry.row in own_rows and entry.row not in self.writes)
+        has_unacknowledged = replica.process_id > 1 and any(
+            entry.server_uuid == replica.data.server_uuid and entry.commit_s >= replica.start_s for entry in logged
+        )
+        return has_unacknowledged or any(write.server is replica and write.is_after_restart for write in writes)
 
     def has_diverged(self, replica: Server) -> bool:
         """Return whether a member has or has received a transaction that the primary lacks, and does not import."""

@@ -143,6 +143,7 @@ class EndedRecovery:
         harmless: Transactions that only the failed instance has, and whose commit was not confirmed to any client.
         exported: It is a rebuild that has exported these transactions, and may have deleted them on the server.
         rivals: What it has given up on other servers than the failed instance.
+        successor_server_uuid: The primary after it; empty = not known.
     """
 
     recovery_id: str
@@ -157,3 +158,4 @@ class EndedRecovery:
     automatic: bool = True
     exported: bool = False
     rivals: tuple[RivalLoss, ...] = ()
+    successor_server_uuid: str = ""

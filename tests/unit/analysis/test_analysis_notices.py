@@ -532,6 +532,7 @@ SUCCESSOR = executed(P, f"{MINE}:1-5,{THEIRS}:1-9")
 BACK = executed(FENCED, f"{MINE}:1-7")
 GONE = replace(BACK, reading=failed_reading())
 REJOINED = ended(Consequences.REJOINED, 2, automatic=False)
+ADOPTED = ended(seconds=3, failed=P.key, failed_server_uuid=P.server_uuid, successor_server_uuid="uuid-9")
 
 
 @pytest.mark.parametrize(
@@ -551,6 +552,13 @@ REJOINED = ended(Consequences.REJOINED, 2, automatic=False)
         pytest.param(None, [ended(lost=LOST), replace(REJOINED, automatic=True)], LOST, id="it-rejoined-by-itself"),
         pytest.param(None, [ended(lost=f"{THEIRS}:3-4")], "", id="the-primary-has-them-by-now"),
         pytest.param(BACK, [ended(Consequences.OTHER, lost=LOST)], "", id="nobody-was-promoted"),
+        pytest.param(None, [ended(lost=LOST), ADOPTED, ended(seconds=4)], "", id="it-was-the-primary-again"),
+        pytest.param(
+            None,
+            [ended(lost=LOST), replace(REJOINED, automatic=True), ADOPTED, ended(seconds=4)],
+            LOST,
+            id="it-was-the-primary-again-without-them",
+        ),
     ],
 )
 def test_lost_transactions_are_told_until_somebody_deals_with_them(

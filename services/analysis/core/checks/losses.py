@@ -49,7 +49,8 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
     """Return the claims by server UUID, or by endpoint if the UUID is unknown.
 
     The lost transactions of a rival are a separate claim. Those that its fence lists again then count for the fence,
-    so that an acknowledgement of the fence ends their report.
+    so that an acknowledgement of the fence ends their report. A claim ends when its server is promoted before it has
+    rejoined: its transactions are then those of the cluster.
 
     Args:
         recoveries: The recoveries of one cluster, oldest first.
@@ -62,6 +63,11 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
         is_former = recovery.consequences in (Consequences.REPLACED, Consequences.FENCED)
         if is_former:
             detached.add(server)
+        if recovery.consequences is Consequences.REPLACED and (successor := recovery.successor_server_uuid) in detached:
+            detached.remove(successor)
+            unfenced_rivals.discard(successor)
+            if successor in claims and not claims[successor].exported_by:
+                del claims[successor]
         if recovery.consequences is Consequences.REPLACED and not recovery.acknowledged:
             for rival in recovery.rivals:
                 before = claims.get(rival.server_uuid, Claim(rival.instance))
