@@ -37,12 +37,12 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` selects by markers.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark unit tests as quick, and put them last: then no process is left alone with a long file."""
+    """Mark unit tests as quick; put them last and the transcripts first: no process ends with a long file."""
     unit_tests = {item for item in items if item.nodeid.startswith("tests/unit/")}
     for item in unit_tests:
         if not item.get_closest_marker("slow"):
             item.add_marker(pytest.mark.quick)
-    items.sort(key=lambda item: item in unit_tests)
+    items.sort(key=lambda item: (item in unit_tests, item.path.name != "test_transcripts.py"))
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
