@@ -1,4 +1,4 @@
-"""Whether a replica is re-pointed to the name of its new source, or to its address."""
+"""Whether a replica is re-pointed to the name of its new source, or to its address, and whether that serves it."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.servers.replicate_from import endpoint_for
+from services.recovery.core.servers.replicate_from import endpoint_for, would_be_refused
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, TlsProfile
 from services.shared.topology.instance import Instance
-from tests.support.recovery.topologies import READ, UNREADABLE, key, primary, replica, snapshot
+from tests.support.recovery.topologies import READ, UNREADABLE, key, primary, replica, snapshot, uuid
 
 NAME, ADDRESS, OLD_ADDRESS = key("new"), key("10.0.0.2"), key("10.0.0.1")
 NEW = primary(key=NAME, reading=READ, addresses=("fd00::2", ADDRESS.host))
@@ -48,3 +49,20 @@ def test_address_is_used_only_while_the_server_responds_there(doubt: dict[str, A
 
 def test_channel_with_the_address_is_recognised() -> None:
     assert snapshot(NEW).known_as(ADDRESS) == NAME
+
+
+OWN, FOREIGN = NEW.server_uuid, uuid(77)
+
+
+@pytest.mark.parametrize(
+    ("has", "purged", "is_refused"),
+    [
+        pytest.param(f"{OWN}:1-5", f"{OWN}:1-5", False, id="it is behind"),
+        pytest.param(f"{OWN}:1-5,{FOREIGN}:1", "", False, id="it has an errant transaction"),
+        pytest.param(f"{OWN}:1-5", f"{OWN}:1-6", True, id="it needs what is purged"),
+        pytest.param(f"{OWN}:1-10", "", True, id="it has what the source has lost"),
+    ],
+)
+def test_source_refuses_a_replica(has: str, purged: str, is_refused: bool) -> None:
+    source, of_source = replace(NEW, purged_gtid_set=purged), MysqlGtidSet.parse(f"{OWN}:1-9")
+    assert would_be_refused(MysqlGtidSet.parse(has), source, of_source) is is_refused

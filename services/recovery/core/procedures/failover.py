@@ -50,6 +50,7 @@ from services.recovery.core.servers.positions import (
     received,
     without,
 )
+from services.recovery.core.servers.replicate_from import would_be_refused
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.catch_up import CatchUpCommand, catch_up_step
@@ -232,7 +233,7 @@ def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     wanted, has = situation.fenced, received(replica, situation.failed)
     if wanted is None or has is None or type(has) is not type(wanted) or not missing(wanted, has):
         return
-    if situation.failed not in replica.sources:
+    if situation.failed not in replica.sources or would_be_refused(has, run.old_primary, wanted):
         return
     if (yield from execute(ApplyCommand(apply_step(replica), target=str(has)))).done:
         fetch = replace(catch_up_step(replica, situation.failed, situation.failed), undo=())

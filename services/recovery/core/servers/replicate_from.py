@@ -13,7 +13,9 @@ from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.servers.positions import purged, without
 from services.shared.mysql.extra_transactions import would_skip, written_past
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters
 from services.shared.topology.instance import Instance
@@ -84,6 +86,17 @@ def why_not_replicate_from(
         promoted: The source is about to be promoted: after that it logs all its changes.
     """
     return next(_objections(replica, source, policy, promoted), "")
+
+
+def would_be_refused(has: GtidSet, source: Instance, of_source: GtidSet) -> bool:
+    """Return whether a MySQL source is certain to refuse a replica with these transactions (error 1236).
+
+    It does so if the replica needs what it has purged, or has transactions with its UUID that it has lost.
+    """
+    if not isinstance(has, MysqlGtidSet):
+        return False
+    gone = purged(source)
+    return bool(without(has.only_uuids([source.server_uuid]), of_source) or (gone and without(gone, has)))
 
 
 def why_out_of_order(
