@@ -29,23 +29,29 @@ class Witness(Protocol):
     def before_copy(self, server: Server, copy: Data) -> None: ...
 
 
-async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness, *, binds_all: bool = False) -> str:
+async def copy_data(
+    server: Server, donor_key: InstanceKey, witness: Witness, *, binds_all: bool = False, is_clone: bool = False
+) -> str:
     """Replace all data of a server with that of a donor, and restart it read-only; return why that failed, if it did.
 
     A copy that fails leaves the server without data.
 
     Args:
         binds_all: It restarts with `tx_read_only`, too.
+        is_clone: It is a statement, which can be killed.
     """
     world, donor = server.world, server.world.server_at(donor_key)
     if donor is None or not donor.runs or not server.runs or not world.is_open(server.host, donor.host):
         return "the donor or the server does not respond"
     old, processes = server.data, (server.process_id, donor.process_id)
     witness.before_copy(server, donor.data)
+    server.is_clone_killed = False
 
     def is_broken() -> bool:
         is_linked = server.running and donor.running and world.is_open(server.host, donor.host)
-        return not is_linked or processes != (server.process_id, donor.process_id)
+        return (
+            not is_linked or (is_clone and server.is_clone_killed) or processes != (server.process_id, donor.process_id)
+        )
 
     has_failed = await world.until(is_broken, _COPY_S)
     was_running = server.running

@@ -84,7 +84,11 @@ class _ModelAdapter:
         return -int(number)
 
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
-        """Do nothing: in the model, a statement that waits ends with its session."""
+        """Kill a clone; in the model, any other statement that waits ends with its session."""
+        world = self._world
+        if (server := world.server_at(key)) and server.runs and world.is_open(self._process.host, server.host):
+            server.is_clone_killed = True
+            world.changed()
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         return None

@@ -217,7 +217,9 @@ class ModelSession(port.Session):
         self._world.operations[link.server.host] += operation.sql(link.server.release.dialect)
         if not isinstance(operation, op.Clone):
             await statements.apply(link, operation)
-        elif problem := await asyncio.shield(self._world.spawn(copy_data(link.server, operation.donor, self._witness))):
+            return
+        clone = self._world.spawn(copy_data(link.server, operation.donor, self._witness, is_clone=True))
+        if problem := await asyncio.shield(clone):
             raise StatementFailed(str(self.key), _CLONE_FAILED, problem)
 
     def _send(

@@ -111,6 +111,7 @@ class Server:
         refused_s: When that session last killed a writer.
         copies: For each copy that has replaced its data, whether it was complete.
         has_unconfirmed_copy: The call of the rebuild hook has not returned, so primacy cannot know how its copy ended.
+        is_clone_killed: `KILL QUERY` has reached it since its last clone began.
         offer: The transactions that its agent serves for a rescue.
         process_id: Counts its starts.
         boot_id: Counts the starts of its host.
@@ -138,6 +139,7 @@ class Server:
     is_shutting_down: bool = False
     has_lost_data: bool = False
     has_unconfirmed_copy: bool = False
+    is_clone_killed: bool = False
     is_gone: bool = False
     must_stay_stopped: bool = False
     is_locked: bool = False
