@@ -65,7 +65,7 @@ def test_code_cites_only_rules_of_the_list() -> None:
 
 
 def test_no_text_cites_a_chapter_of_a_book_that_is_not_here() -> None:
-    """A number such as "(12.3)" tells a reader nothing: the rule is named, or a heading in `docs/`."""
+    """The number of a chapter tells a reader nothing: the rule is named, or a heading in `docs/`."""
     chapter = re.compile(r"[ (]\((?:\d{1,2}\.\d{1,2}|[Ss]ections? [\d.]+)(?: [a-z])?\)|^\W*[Ss]ection \d+:")
     files = [path for top in ("services", "protos") for path in (ROOT / top).rglob("*.[p][yr]*") if path.is_file()]
     assert files

@@ -9,7 +9,6 @@ import enum
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from datetime import timedelta
 from functools import reduce
 from typing import Final, NamedTuple
 
@@ -91,7 +90,7 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
 
 def _stays_delayed(candidate: Instance) -> bool:
     """Return whether a failover would give up on a candidate: MariaDB deletes its relay log if the delay is removed."""
-    return candidate.flavor is Flavor.MARIADB and (configured_delay(candidate) or timedelta()) > DEFAULT_APPLY_TIMEOUT
+    return candidate.flavor is Flavor.MARIADB and configured_delay(candidate) > DEFAULT_APPLY_TIMEOUT
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:
