@@ -338,7 +338,7 @@ class Recoveries:
         recovery = replace(stored.recovery, fencing_token=guard.token, node=self._node.name)
         try:
             runner = self._runner(recovery, guard)
-            await self._finish(runner, await runner.resume())
+            await self._finish(runner, runner.take_over())
         except (LeaseLost, DomainError, JournalUnavailable):
             raise
         except Exception as error:

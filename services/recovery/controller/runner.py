@@ -150,8 +150,8 @@ class RecoveryRunner:
         self._now = SteadyClock().utc_now
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
-        self._results: asyncio.Queue[StepResult | Instance] = asyncio.Queue()
-        """Results of commands, and former primaries that admit writes again."""
+        self._results: asyncio.Queue[StepResult | Instance | list[Instance]] = asyncio.Queue()
+        """Results of commands, former primaries that admit writes again, and the readings for a resumption."""
         self._rollback: asyncio.Future[Recovery] | None = None
         """Result for those who cancelled the recovery."""
         self._cancelled = ""
@@ -204,15 +204,20 @@ class RecoveryRunner:
         log.info("recovery.registered", extra=_facts(recovery))
         return Actions(commands=actions.commands, close=actions.close)
 
-    async def resume(self) -> Actions:
+    def take_over(self) -> Actions:
+        """Return the first actions of a recovery that a former leader has left open."""
         self._pending.expect_older_executors(self._machine.recovery, boottime_ns())
+        self._machine.take_over(self._newest.snapshot(), self._now())
+        return Actions()
+
+    async def _read_for_resumption(self) -> None:
         recovery = self._machine.recovery
         if recovery.kind.concerns_replicas:
             await self._newest.renew(recovery, self._now())
         snapshot = self._newest.snapshot()
         read = await asyncio.gather(*(self._node.executor.read(server) for server in self._affected(snapshot)))
         log.info("recovery.resumed", extra=_facts(self._machine.recovery))
-        return self._machine.resume(snapshot, self._now(), read)
+        await self._results.put(read)
 
     def conclude(self, published: Step) -> Actions:
         """Return the actions for a promotion that was published without its procedure: only its hooks and stores."""
@@ -248,6 +253,8 @@ class RecoveryRunner:
         try:
             async with asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(self._watch_lease())
+                if self._machine.awaits_readings:
+                    tasks.create_task(self._read_for_resumption())
                 while not actions.close:
                     await self._run(actions, tasks)
                     actions = await self._following()
@@ -286,8 +293,10 @@ class RecoveryRunner:
 
         Raises:
             TooLateToCancel: It can no longer be rolled back.
-            LeaseLost: It was interrupted before: the next leader continues it, without the cancellation.
+            LeaseLost: It has not been resumed yet, or was interrupted: it continues without the cancellation.
         """
+        if self._machine.awaits_readings:
+            raise LeaseLost("it is being resumed on this node")
         self._cancel(by)
         if self._rollback is None:
             self._rollback = asyncio.get_running_loop().create_future()
@@ -295,7 +304,7 @@ class RecoveryRunner:
 
     def preempt(self, by: str) -> None:
         """Roll back the recovery for a more urgent one, unless this has begun or is no longer possible."""
-        if not self._cancelled:
+        if not (self._cancelled or self._machine.awaits_readings):
             with suppress(TooLateToCancel):
                 self._cancel(by)
 
@@ -516,6 +525,8 @@ class RecoveryRunner:
             if isinstance(result, Instance):
                 other = None if result.key == self._machine.recovery.failed else result
                 actions = self._machine.returned(self._newest.snapshot(), self._now(), other)
+            elif isinstance(result, list):
+                actions = self._machine.resume(self._newest.snapshot(), self._now(), result)
             else:
                 actions = self._machine.ended(result, self._newest.snapshot(), self._now())
         return actions

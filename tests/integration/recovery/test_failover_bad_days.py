@@ -273,7 +273,7 @@ async def leader_is_paused_between_its_check_and_its_statement(node_state: LabWo
     record = await node_state.consensus.resume(recovery.recovery_id, token + 1)
     adopted = RecoveryMachine(replace(record.recovery, fencing_token=token + 1))
     second = node_state.run(adopted, FakeLease(token + 1))
-    finished = (await second.finish(await second.resume())).recovery
+    finished = (await second.finish(second.take_over())).recovery
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished
     await r1.execute("SET GLOBAL log_output = 'TABLE'", "TRUNCATE mysql.general_log", "SET GLOBAL general_log = ON")
     wakes.set()

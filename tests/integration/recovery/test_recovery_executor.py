@@ -289,7 +289,7 @@ async def test_nothing_is_sent_once_the_lease_is_lost_and_the_next_leader_finish
     record = await node_state.consensus.resume(RECOVERY_ID, 9)
     adopted = RecoveryMachine(replace(record.recovery, fencing_token=9))
     second = node_state.run(adopted, FakeLease(9))
-    finished = (await second.finish(await second.resume())).recovery
+    finished = (await second.finish(second.take_over())).recovery
     assert finished.state is RecoveryState.SUCCEEDED, finished
     assert [await is_writable(fleet[name]) for name in ("r1", "r2")].count(True) == 1
 

@@ -90,7 +90,7 @@ async def lease_is_lost_while_it_drains(node_state: LabWorld, fleet: Fleet, let_
     let_go()
     record = await node_state.consensus.resume(run.recovery.recovery_id, 6)
     second = node_state.run(RecoveryMachine(replace(record.recovery, fencing_token=6)), FakeLease(6))
-    finished = (await second.finish(await second.resume())).recovery
+    finished = (await second.finish(second.take_over())).recovery
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(fleet["r1"])), finished
     assert not await is_writable(fleet["p"])
 

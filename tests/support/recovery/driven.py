@@ -11,6 +11,7 @@ from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
+from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import NOW
 
@@ -37,6 +38,14 @@ class Journal:
         self.intents += [(step.number, step.kind) for step in actions.record if step.state is StepState.RUNNING]
         self.recovery = replace(machine.recovery, steps=tuple(known[number] for number in sorted(known)))
         self.open = not actions.close
+
+
+def resumed(machine: RecoveryMachine, snapshot: TopologySnapshot) -> Actions:
+    """Return the first actions of a new leader."""
+    machine.take_over(snapshot, NOW)
+    actions = machine.resume(snapshot, NOW)
+    assert actions is not None
+    return actions
 
 
 def drive(

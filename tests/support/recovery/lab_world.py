@@ -250,7 +250,7 @@ class LabWorld:
         record = await self.consensus.resume(recovery.recovery_id, token + 1)
         resumed = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), cluster=cluster_of(policy=policy))
         second = self.run(resumed, FakeLease(token + 1))
-        return (await second.finish(await second.resume())).recovery
+        return (await second.finish(second.take_over())).recovery
 
     async def as_deployed(self) -> None:
         """Wire a MySQL primary and its replicas as they were at first, whatever has become of them; all get started."""

@@ -21,7 +21,7 @@ from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import ServerSettings
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     ACKER,
@@ -82,7 +82,7 @@ def fail_over(fleet: FakeFleet, policy: Policy, commands: int = 1000, *, stays: 
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     except Crash:
         machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy), has_agent=stays)
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     return journal.recovery
 
 

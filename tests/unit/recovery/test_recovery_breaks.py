@@ -62,7 +62,7 @@ async def test_recovery_that_breaks_again_and_again_is_closed_and_says_so() -> N
     await node.consensus.register(replace(recovery(), recovery_id=RECOVERY_ID), (chosen, running_step), timedelta())
     record = node.consensus.records[RECOVERY_ID]
     for _ in range(2):
-        with pytest.raises(AssertionError):
+        with pytest.RaisesGroup(AssertionError):
             await node.app._recoveries.resume(record)
         assert node.consensus.records[RECOVERY_ID].open
     await node.app._recoveries.resume(record)

@@ -15,7 +15,7 @@ from services.recovery.core.steps.operations import SetSemiSync, dialect_of
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     CLUSTER,
@@ -149,7 +149,7 @@ def test_next_leader_settles_what_is_left(commands: int) -> None:
         run(over, journal=journal, commands=commands)
     except Crash:
         machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
-        drive(machine, machine.resume(over.snapshot(), NOW), journal, over)
+        drive(machine, resumed(machine, over.snapshot()), journal, over)
     assert journal.recovery.state is RecoveryState.SUCCEEDED_WITH_LOSSES
     assert over.servers[key("a")].semi_sync.source_enabled
     assert over.servers[key("c")].sources == ()

@@ -10,7 +10,7 @@ from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.shared.topology.channel import ThreadState
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, gtids, key, primary, replica, uuid
 
@@ -33,7 +33,7 @@ def take_over(fleet: FakeFleet, journal: Journal) -> Recovery:
         fleet.servers[P], reading=READ, read_only=False, super_read_only=False, executed_gtid_set=gtids(300)
     )
     machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     return journal.recovery
 
 
@@ -76,7 +76,7 @@ def test_what_an_operator_did_meanwhile_is_left_as_it_is(kind: RecoveryKind, com
     promoted = replace(fleet.servers[key("b")], channels=(), read_only=False, super_read_only=False)
     fleet.servers[key("b")] = promoted
     machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     adopted = kind is RecoveryKind.DEAD_PRIMARY
     assert journal.recovery.state.promoted is adopted
     assert (fleet.writable(), fleet.published, fleet.servers[key("b")]) == (["b"], [key("b")] * adopted, promoted)

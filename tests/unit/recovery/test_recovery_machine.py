@@ -19,7 +19,7 @@ from services.recovery.messages.convert import recovery_from_proto, recovery_to_
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, gtids, key, primary, replica, uuid
 
@@ -108,7 +108,7 @@ def test_failed_recovery_leaves_a_server_alone_that_may_have_been_promoted() -> 
     journal.left = 1000
     fleet.dead.add(key("a"))
     machine = RecoveryMachine(journal.recovery)
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert "check which server is writable" in journal.recovery.error
     assert kinds(journal.recovery)[-2:] == ["restore b", "restore c"]
     assert fleet.writable() == []
@@ -261,7 +261,7 @@ def test_next_leader_finishes_a_promotion_in_two_steps(commands: int) -> None:
         run(fleet, journal, commands=commands)
     except Crash:
         machine = RecoveryMachine(journal.recovery)
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.recovery.state is RecoveryState.SUCCEEDED
     assert fleet.writable() == ["c"]
     assert {each.sources for each in fleet.servers.values() if each.key in (key("a"), key("b"))} == {(key("c"),)}
@@ -277,7 +277,7 @@ def test_nobody_else_is_promoted_where_a_successor_may_have_been_when_who_fed_it
     journal.left = 1000
     (fleet.dead if trouble == "dead" else fleet.stuck).add(key("a"))
     machine = RecoveryMachine(journal.recovery)
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert fleet.writable() == ["c"]
     assert journal.recovery.successor == key("c")
 
@@ -312,7 +312,7 @@ def test_next_leader_finishes_what_the_dead_one_left(writes: int, commands: int)
     except Crash:
         journal.left = 1000
         machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.open is False
     assert journal.recovery.successor == key("a")
     assert journal.recovery.state is RecoveryState.SUCCEEDED
@@ -332,7 +332,7 @@ def test_choice_is_revised_until_the_promotion_if_another_replica_has_more(comma
     promoted = fleet.writable()
     fleet.servers[key("c")] = replace(fleet.servers[key("c")], executed_gtid_set=gtids(500))
     machine = RecoveryMachine(journal.recovery)
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.recovery.successor == (key("a") if promoted else key("c"))
     assert len(fleet.writable()) == 1
 
@@ -346,7 +346,7 @@ def test_choice_that_died_in_its_promotion_is_not_replaced() -> None:
     journal.left = 1000
     fleet.dead.add(key("a"))
     machine = RecoveryMachine(journal.recovery)
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.recovery.state is RecoveryState.FAILED
     assert fleet.writable() == []
 
@@ -362,7 +362,7 @@ def ended_in_its_promotion(policy: Policy, *, alone: bool = False) -> tuple[Fake
     fleet.dead |= ended
     fleet.gone |= ended
     machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy))
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     return fleet, journal.recovery
 
 
@@ -406,7 +406,7 @@ def test_steps_of_the_dead_leader_are_told_as_unknown() -> None:
     with pytest.raises(Crash):
         run(fleet, journal, commands=2)
     machine = RecoveryMachine(journal.recovery)
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert [step.kind for step in journal.recovery.steps if step.state is StepState.UNKNOWN] == [
         StepKind.FENCE, StepKind.FREEZE, StepKind.FREEZE, StepKind.FREEZE]  # fmt: skip
 
@@ -502,6 +502,26 @@ def test_other_former_primary_that_takes_writes_is_fenced_beside_the_steps(sourc
     assert machine.ended(fleet.execute(command), fleet.snapshot(), NOW) is None, "nothing waits for it"
 
 
+def test_new_leader_fences_a_former_primary_before_it_has_read_the_servers() -> None:
+    fleet = fleet_of_three()
+    former = replica("f", source=key("gone"), read_only=False)
+    fleet.servers[former.key] = former
+    machine = RecoveryMachine(recovery())
+    machine.take_over(fleet.snapshot(), NOW)
+
+    actions = machine.returned(fleet.snapshot(), NOW, former)
+    assert actions is not None
+    (fence,) = actions.commands
+    ended = machine.ended(fleet.execute(fence), fleet.snapshot(), NOW)
+    assert ended is not None
+    assert (ended.commands, ended.close) == ((), False)
+
+    continued = machine.resume(fleet.snapshot(), NOW, [former])
+    assert continued is not None
+    assert StepKind.FREEZE in {command.kind for command in continued.commands}
+    assert not machine.run.server(former.key).writable, "the reading is older than the fence"
+
+
 @pytest.mark.parametrize("commands", [1000, *range(1, 9)])
 def test_without_gtid_replicas_go_on_where_the_successor_stood(commands: int) -> None:
     there, own = BinlogPosition("binlog.000003", 900), BinlogPosition("binlog.000007", 155)
@@ -521,7 +541,7 @@ def test_without_gtid_replicas_go_on_where_the_successor_stood(commands: int) ->
         # What the next leader reads is what the journal keeps.
         kept = recovery_from_proto(recovery_to_proto(journal.recovery), journal.recovery.steps)
         machine = RecoveryMachine(kept)
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.recovery.state is RecoveryState.SUCCEEDED
     assert (fleet.writable(), journal.recovery.promotion_position) == (["a"], PromotionPosition(there, own))
     assert fleet.servers[key("b")].channels[0].read_position == own

@@ -14,7 +14,7 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, P, cluster_of, primary, replica
 
@@ -73,7 +73,7 @@ def test_next_leader_finishes_what_the_dead_one_left(commands: int) -> None:
         run(READ_ONLY, over, journal=journal, commands=commands)
     except Crash:
         machine = RecoveryMachine(replace(journal.recovery, fencing_token=9), cluster=cluster_of(policy=ALL))
-        drive(machine, machine.resume(over.snapshot(), NOW), journal, over)
+        drive(machine, resumed(machine, over.snapshot()), journal, over)
     assert journal.recovery.state is RecoveryState.SUCCEEDED, journal.recovery
     assert enabled(over) == ["a", "b", "c"]
     assert over.writable() == ["p"]

@@ -28,7 +28,7 @@ from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import MariadbGtidState
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     ACKER,
@@ -203,7 +203,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
             recovery_from_proto(recovery_to_proto(journal.recovery), steps),
             cluster=cluster_of(policy=policy_of(recovery)),
         )
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
         assert journal.recovery.state is RecoveryState.SUCCEEDED, (crash_at, journal.recovery.error)
         assert fleet.servers == undisturbed.servers, crash_at
 
@@ -268,7 +268,7 @@ def test_candidate_that_restarts_writable_and_without_its_last_transactions_is_n
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands=4)
     fleet.servers[key("a")] = replica("a", 90, read_only=False, uptime=timedelta())
     machine = RecoveryMachine(replace(journal.recovery, start_time=NOW - timedelta(minutes=1)))
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert (fleet.writable(), fleet.published) == (["b"], [key("b")])
 
 

@@ -13,7 +13,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.steps.command import Command, StepResult
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, key, primary, replica, uuid
 
@@ -99,7 +99,7 @@ def test_next_leader_finishes_what_the_dead_one_left(writes: int, commands: int)
     except Crash:
         journal.left = 1000
         machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
-        drive(machine, machine.resume(over.snapshot(), NOW), journal, over)
+        drive(machine, resumed(machine, over.snapshot()), journal, over)
     assert journal.open is False
     assert journal.recovery.state is RecoveryState.SUCCEEDED, journal.recovery
     assert sources(over) == {"r": "x", "s": "x"}

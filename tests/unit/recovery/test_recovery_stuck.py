@@ -15,7 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     ACKER,
@@ -54,7 +54,7 @@ def run(fleet: FakeFleet, policy: Policy = DEFAULT_POLICY, commands: int = 1000)
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     except Crash:
         machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy))
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     return journal.recovery
 
 

@@ -23,7 +23,7 @@ from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import MariadbGtidState, SemiSync
-from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     ACKER,
@@ -295,7 +295,7 @@ def test_promotion_without_an_answer_is_not_put_back() -> None:
     journal.left = 1000
     fleet.dead.add(key("a"))
     machine = RecoveryMachine(journal.recovery)
-    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.recovery.state is RecoveryState.FAILED
     assert fleet.writable() == []
     restore = journal.recovery.last_step(StepKind.RESTORE, P)
@@ -347,7 +347,7 @@ def test_next_leader_finishes_what_the_dead_one_left(writes: int, commands: int,
         for token in (9, 11):
             machine = RecoveryMachine(replace(journal.recovery, fencing_token=token))
             try:
-                drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+                drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
                 break
             except Crash:
                 journal.left = 1000
@@ -372,7 +372,7 @@ def test_next_leader_puts_back_what_the_dead_one_left(writes: int, commands: int
     except Crash:
         journal.left = 1000
         machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     assert journal.recovery.state is RecoveryState.FAILED
     assert "a:3306 could not be promoted" in journal.recovery.error
     assert_as_before(fleet)
@@ -441,7 +441,7 @@ def test_without_gtid_everybody_goes_on_where_the_new_primary_stood(starts: bool
         # What the next leader reads is what the journal keeps.
         kept = recovery_from_proto(recovery_to_proto(journal.recovery), journal.recovery.steps)
         machine = RecoveryMachine(replace(kept, fencing_token=9))
-        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     finished = journal.recovery
     assert finished.state is RecoveryState.SUCCEEDED, finished.error
     assert (fleet.writable(), finished.promotion_position) == (["a"], PromotionPosition(THERE, OWN))

@@ -11,6 +11,7 @@ The runner and the dry run use the same machine. What differs between kinds of s
 - Before a command is executed, `objection` applies the guards to it.
 - A new leader marks running steps as unknown and appends further ones, so the history shows which leader did what.
 - No other recovery of a cluster can be registered while one is open, so this one fences former primaries that return.
+  Such a fence waits for nothing: neither for a step, nor for the readings with which a new leader resumes.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.changes.procedure import change_topology
 from services.recovery.core.procedures.failover import failover
 from services.recovery.core.procedures.fence import fence_former_primary
@@ -149,6 +150,8 @@ class RecoveryMachine:
         self._results: dict[int, StepResult] = {}
         self._written = recovery
         self._cancelled_by = ""
+        self.awaits_readings = False
+        """It is between `take_over` and `resume`: only fences run."""
 
     @property
     def recovery(self) -> Recovery:
@@ -158,26 +161,37 @@ class RecoveryMachine:
 
     def start(self, snapshot: TopologySnapshot, now: datetime) -> Actions:
         """Start a new recovery: its first steps are written to the journal together with its registration."""
+        self._prepare(snapshot, now)
+        return self._advance()
+
+    def _prepare(self, snapshot: TopologySnapshot, now: datetime) -> None:
         self.run.snapshot, self.run.now, self.run.phase_time = snapshot, now, now
         if self.run.is_other_server(self.run.old_primary):
             self.run.observe(self.run.old_primary)
         self.run.has_agent &= not is_absent(self.run.old_primary)  # Its files are not those of the primary.
         self._side_effects.replicas = tuple(replica.key for replica in snapshot.direct_replicas(self.recovery.failed))
-        return self._advance()
 
     def registered(self, now: datetime) -> None:
         self.run.now = now
         self.run.end_phase("register")
 
-    def resume(self, snapshot: TopologySnapshot, now: datetime, readings: Iterable[Instance] = ()) -> Actions:
-        """Continue where a former leader stopped, with new readings of the servers that it worked on."""
-        self.observe(readings, snapshot, now)
+    def take_over(self, snapshot: TopologySnapshot, now: datetime) -> None:
+        """Take the recovery from a former leader. Its procedure continues with `resume`."""
+        self._prepare(snapshot, now)
+        self.awaits_readings = True
         for step in self.recovery.steps:
             if step.state is StepState.RUNNING:
                 self.run.record(replace(step, state=StepState.UNKNOWN, error="the recovery leader was lost"))
             elif step.state is StepState.PLANNED:
                 self.run.record(step)  # With the new fencing token.
-        return self.start(snapshot, now)
+
+    def resume(self, snapshot: TopologySnapshot, now: datetime, readings: Iterable[Instance] = ()) -> Actions | None:
+        """Continue the procedure with new readings of the servers that it worked on; None: after a running fence."""
+        read_by_fences = {result.reading.key for result in self._results.values() if result.reading is not None}
+        self.observe((server for server in readings if server.key not in read_by_fences), snapshot, now)
+        self._prepare(snapshot, now)
+        self.awaits_readings = False
+        return None if self._foreground else self._advance()
 
     def observe(self, readings: Iterable[Instance], snapshot: TopologySnapshot, now: datetime) -> None:
         """Take new readings of servers."""
@@ -192,6 +206,8 @@ class RecoveryMachine:
         self._results[step.number] = result
         self.run.learn(step, result)
         self._late_fences.correct_loss(step, self._results)
+        if self.awaits_readings:
+            return self._actions()
         return None if self._foreground else self._advance()
 
     def returned(self, snapshot: TopologySnapshot, now: datetime, former: Instance | None = None) -> Actions | None:
@@ -201,6 +217,8 @@ class RecoveryMachine:
             former: The server as last read; None: the primary that this recovery replaces.
         """
         self.observe((), snapshot, now)
+        if self.awaits_readings and former is None and not self.run.is_done(StepKind.PROMOTE):
+            return None  # It is still the primary, and the readings may show that the failover can be rolled back.
         if (command := self._late_fences.take_due(former)) is None:
             return None
         self._start_beside(command)
@@ -386,7 +404,7 @@ class RecoveryMachine:
         commands, self._written = self._take_started(), self.recovery
         needing_none = (command.step for command in commands if not command.needs_intent)
         early = frozenset(step.number for step in (*covered, *needing_none))
-        return Actions(self.run.take_unwritten(), commands, early, close=not self._running)
+        return Actions(self.run.take_unwritten(), commands, early, close=not (self._running or self.awaits_readings))
 
     def _take_started(self) -> tuple[Command, ...]:
         commands, self._started = tuple(self._started), []

@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.operations import SkipEventGroup, StartReplica, StopReplica
 from services.recovery.messages.convert import change_to_proto, recovery_from_proto, recovery_to_proto
+from tests.support.recovery.driven import resumed
 from tests.support.recovery.topologies import CLUSTER, NOW, key, primary, snapshot
 
 SNAPSHOT = snapshot(primary())
@@ -90,14 +91,14 @@ def carried(recovery: Recovery, servers: Servers, crash_at: int | None = None) -
             return journal
         if crashes():
             machine = RecoveryMachine(journal)
-            actions = machine.resume(SNAPSHOT, NOW)
+            actions = resumed(machine, SNAPSHOT)
             continue
         following: Actions | None = None
         for command in actions.commands:
             result = servers.execute(command)
             if crashes():
                 machine = RecoveryMachine(journal)
-                following = machine.resume(SNAPSHOT, NOW)
+                following = resumed(machine, SNAPSHOT)
                 break
             following = machine.ended(result, SNAPSHOT, NOW)
         actions = following
@@ -216,7 +217,7 @@ def test_step_handed_over_unbegun_is_begun_by_the_next_leader() -> None:
     handed = Step(1, StepKind.CHANGE, key("s1"), (StartReplica(),), StepState.SKIPPED, planned=1)
     servers = Servers()
     machine = RecoveryMachine(replace(recovery, steps=(handed,)))
-    actions = machine.resume(SNAPSHOT, NOW)
+    actions = resumed(machine, SNAPSHOT)
     assert [command.step.planned for command in actions.commands] == [1]
     assert servers.sent == []
 
