@@ -82,6 +82,8 @@ class LabInstance:
         self._executor = executor
         self._group = port.port  # Unique on this machine, as ports are.
         self._process: ServerProcess | None = None
+        self._start_second = 0
+        """The Unix second in which its last process first answered; that process has started no later."""
         self._packet_loss: PacketLoss | None = None
 
     def __repr__(self) -> str:
@@ -205,6 +207,8 @@ class LabInstance:
     async def start(self, *options: str, persisted: bool = False) -> None:
         """Start it and wait until it responds; a no-op while it runs, unless it was killed.
 
+        It never starts twice in one second, which a server in memory could: that second is the name of its process.
+
         Args:
             options: Further server options for this life; they win over those of the deployment.
             persisted: Load what `SET PERSIST` has stored, which `--no-defaults` prevents.
@@ -227,10 +231,12 @@ class LabInstance:
         )
         if persisted:
             deployed = ("--defaults-file=/dev/null", *deployed[1:])
+        await asyncio.sleep(self._start_second + 1 - time.time())
         self._process = ServerProcess(
             (*self._distribution.program, *deployed, *options), directory=self.directory, group=self._group
         )
         await self._answering(time.monotonic() + _START_TIMEOUT_S)
+        self._start_second = int(time.time())
 
     async def restart(self) -> None:
         """End it if it runs (SIGTERM, orderly) and start it on the same data and port."""
