@@ -279,7 +279,7 @@ class StepExecutor:
     async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Run a command, or return its result if it was already run."""
         if isinstance(command, VerifyCommand):
-            return await verify(command, self.read, self._why_no_commits)
+            return await verify(command, self.read, self._why_no_commits, self._settings.limits.connect_wait)
         if type(command) not in _EXECUTORS:
             problem = "this version cannot run such a step"
             return StepResult(command.step.number, StepState.FAILED, error=problem, remaining=command.step.statements)

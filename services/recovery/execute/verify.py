@@ -3,27 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.positions import channel_from, received, without
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.verify import DifferenceResult, VerifyCommand
+from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 _ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 """Recoveries that only read the primary. It may have a channel, and its commits may wait for the server to rejoin."""
+_POLL_S: Final = 0.02
 
 Read = Callable[[Instance], Awaitable[Instance]]
 
 
 async def verify(
-    command: VerifyCommand, read: Read, why_no_commits: Callable[[Instance], Awaitable[str]]
+    command: VerifyCommand, read: Read, why_no_commits: Callable[[Instance], Awaitable[str]], within: timedelta
 ) -> StepResult:
-    """Return whether the primary takes writes, and whether the other servers replicate from their sources."""
+    """Return whether the primary takes writes, and whether the other servers replicate from their sources.
+
+    Args:
+        within: Longest wait for the command's transfer.
+    """
     affected = (*((command.instance,) if command.instance is not None else ()), *command.followers)
     states = await asyncio.gather(*map(read, affected))
     differences = [
@@ -36,6 +44,9 @@ async def verify(
     if primary is not None and must_commit and can_commit and (problem := await why_no_commits(primary)):
         can_commit = False
         differences.append(f"applications cannot commit on {primary.key}: {problem}")
+    transfer_time: timedelta | None = timedelta()
+    if primary is not None and can_commit and command.transfer is not None:
+        transfer_time = await _await_transfer(command.transfer, primary.key, states, read, within)
     former = command.former
     errant = "" if former is None else _errant(await read(former), states[0])
     if former is not None and errant:
@@ -44,9 +55,35 @@ async def verify(
     reading = states[0] if primary is not None and states[0].reading.last_check_valid else None
     if differing:
         return DifferenceResult(
-            number, StepState.FAILED, error=differing, reading=reading, can_commit=can_commit, errant=errant
+            number,
+            StepState.FAILED,
+            error=differing,
+            reading=reading,
+            can_commit=can_commit,
+            errant=errant,
+            transfer_time=transfer_time,
         )
-    return command.done("every server is in the expected state", reading)
+    outcome = "every server is in the expected state"
+    return VerifyResult(number, StepState.DONE, outcome, reading=reading, transfer_time=transfer_time)
+
+
+async def _await_transfer(
+    transfer: Transfer, primary: InstanceKey, readings: Sequence[Instance], read: Read, within: timedelta
+) -> timedelta | None:
+    """Return how long after these readings a transfer has stopped holding up commits; None: not within that time."""
+    began_s, waited = monotonic_s(), timedelta()
+    while True:
+        replicas = [
+            server for server in readings if server.key in transfer.replicas and server.reading.last_check_valid
+        ]
+        complete_count = sum(not without(transfer.transactions, received(replica, primary)) for replica in replicas)
+        if complete_count >= transfer.count or (transfer.timeout is not None and waited >= transfer.timeout):
+            return waited
+        if waited >= within:
+            return None
+        await asyncio.sleep(_POLL_S)
+        readings = await asyncio.gather(*map(read, replicas))
+        waited = timedelta(seconds=monotonic_s() - began_s)
 
 
 def _errant(former: Instance, primary: Instance) -> str:

@@ -17,11 +17,13 @@ from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.block import block_step
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import fence_step, lock_out_step
 from services.recovery.core.steps.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
+from services.recovery.core.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule
@@ -239,3 +241,34 @@ async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> No
         with p.connect() as backup:
             backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
             assert "global read lock" in (await verify()).error
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Flavor) -> None:
+    async with semi_synchronous("p -> r1", flavor) as world:
+        p, r1 = world.fleet
+        world.limit(connect_wait=timedelta(milliseconds=300))
+        await by_hand(world, p, SetSemiSync(source=False))
+        await r1.execute("STOP REPLICA IO_THREAD")
+        await insert(p, 1)
+        await world.look()
+        primary, replica = known(world, p), known(world, r1)
+        transactions = executed(primary)
+        assert transactions
+
+        async def transfer_time(timeout: timedelta | None = None) -> timedelta | None:
+            transfer = Transfer(transactions, frozenset({replica.key}), 1, timeout)
+            recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
+            command = VerifyCommand(
+                verify_step(primary.key), recovery, primary, followers=(replica,), transfer=transfer
+            )
+            result = await world.executor.execute(command, FakeLease(7).guard())
+            assert isinstance(result, VerifyResult)
+            return result.transfer_time
+
+        assert await transfer_time() is None
+        assert await transfer_time(timeout=timedelta(milliseconds=50)), "commits stop waiting for an acknowledgement"
+        await r1.execute("START REPLICA IO_THREAD")
+        world.limit(connect_wait=timedelta(seconds=30))
+        assert await transfer_time() is not None
+        assert await transfer_time() == timedelta()

@@ -36,6 +36,6 @@ def test_replica_that_is_still_receiving_ends_no_outage(receiving: str, outage: 
         if name in receiving:
             run.learn(step, BacklogResult(step.number, StepState.DONE))
 
-    record_outage(run, can_commit=True)
+    record_outage(run, held_up=timedelta())
 
     assert (run.recovery.outage, run.recovery.outage_open) == (outage, outage is None)

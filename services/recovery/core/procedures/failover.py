@@ -98,7 +98,7 @@ def failover(run: Run) -> Procedure[None]:
         run.record(lock_out_step(run.old_primary))
     if run.cluster.remembered.strict and not run.policy.is_strict:
         run.update(durability_lowered=True)
-    record_outage(run, can_commit=(yield from complete_promotion(run, promoted)))
+    record_outage(run, held_up=(yield from complete_promotion(run, promoted)))
 
 
 def _promote_best_replica(run: Run) -> Procedure[StepResult]:

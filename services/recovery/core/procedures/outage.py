@@ -20,14 +20,18 @@ _PROMPT_ANSWER: Final = timedelta(milliseconds=250)
 """Routers are asked last. If they confirm the new primary within this time, they have had it since its publication."""
 
 
-def record_outage(run: Run, *, can_commit: bool) -> None:
-    """Record the outage of a completed promotion. It stays open unless commits and routers were seen to work."""
+def record_outage(run: Run, held_up: timedelta | None) -> None:
+    """Record the outage of a completed promotion. It stays open unless commits and routers were seen to work.
+
+    Args:
+        held_up: The result of `complete_promotion`.
+    """
     if run.cluster.is_closed:  # Applications have no writes to lose.
         return
-    if not can_commit or run.recovery.routing_error or (commit_time := _commit_time(run)) is None:
+    if held_up is None or run.recovery.routing_error or (commit_time := _commit_time(run)) is None:
         run.update(outage_open=True)
     elif (start_time := _start_time(run.recovery)) is not None:
-        run.update(outage=max(filter(None, (commit_time, _late_route_time(run.recovery)))) - start_time)
+        run.update(outage=max(filter(None, (commit_time + held_up, _late_route_time(run.recovery)))) - start_time)
 
 
 def record_outage_of_rollback(run: Run) -> None:

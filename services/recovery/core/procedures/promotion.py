@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.candidates.outcome import only_in_relay_log
@@ -45,7 +46,7 @@ from services.recovery.core.steps.repoint import (
     unstarted_step,
 )
 from services.recovery.core.steps.restore import restore_steps
-from services.recovery.core.steps.verify import DifferenceResult, VerifyCommand, verify_step
+from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -256,10 +257,13 @@ def _is_ours(run: Run, restore: Step) -> bool:
     )
 
 
-def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]:
-    """Publish the new primary, make the other servers its replicas, and return whether its commits complete.
+def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timedelta | None]:
+    """Publish the new primary, and make the other servers its replicas.
 
     A replica that cannot be re-pointed is recorded as lost, and the recovery continues.
+
+    Returns:
+        For how long commits were held up after the re-points; None: they were not seen to complete.
 
     Raises:
         Abort: See `wait_before_publication`.
@@ -293,7 +297,9 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
     is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication
     former = run.old_primary if is_unstarted else None
     verified = yield from execute(
-        VerifyCommand(verify_step(successor), followers=run.servers(_followers(run)), former=former)
+        VerifyCommand(
+            verify_step(successor), followers=run.servers(_followers(run)), former=former, transfer=_late_transfer(run)
+        )
     )
     _record_errant(run, verified)
     must_commit = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.cluster.is_closed
@@ -306,7 +312,19 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[bool]
     if run.has_routers:
         yield from execute(Step(0, StepKind.ROUTE))
     run.end(*_verdict(run, verified))
-    return verified.done or (isinstance(verified, DifferenceResult) and verified.can_commit)
+    if not (verified.done or (isinstance(verified, DifferenceResult) and verified.can_commit)):
+        return None
+    return verified.transfer_time if isinstance(verified, VerifyResult) else timedelta()
+
+
+def _late_transfer(run: Run) -> Transfer | None:
+    """Return what commits wait for if semi-sync was enabled after the promotion; else the re-points wait for it."""
+    step, inherited = run.recovery.last_step(StepKind.SEMI_SYNC, run.successor.key), executed(run.successor)
+    if step is None or step.state is not StepState.DONE or not inherited or awaited_count(run):
+        return None
+    replicas = frozenset(key for key in direct_followers(run) if will_acknowledge(run, key))
+    waits = (wait for wait in step.operations_of(SetSemiSync) if wait.source)
+    return next((Transfer(inherited, replicas, wait.replica_count or 1, wait.timeout) for wait in waits), None)
 
 
 def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:

@@ -80,7 +80,7 @@ def switchover(run: Run) -> Procedure[None]:
         raise
     if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
         run.update(loss=Loss(LossState.UNKNOWN, "", doubt).with_doubt_of(run.recovery.loss))
-    record_outage(run, can_commit=(yield from complete_promotion(run, promoted)))
+    record_outage(run, held_up=(yield from complete_promotion(run, promoted)))
 
 
 def drain_length(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:

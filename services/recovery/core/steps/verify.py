@@ -3,11 +3,27 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
+from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, slots=True)
+class Transfer:
+    """What holds up the commits of a primary: too few of the replicas that acknowledge have received its transactions.
+
+    Attributes:
+        timeout: Commits complete without an acknowledgement after this time; None = not known.
+    """
+
+    transactions: GtidSet
+    replicas: frozenset[InstanceKey]
+    count: int
+    timeout: timedelta | None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -17,6 +33,7 @@ class VerifyCommand(Command):
     Attributes:
         followers: Replicas that should replicate from it or from their own source, as last read.
         former: An old primary without a source, which must have no errant transactions.
+        transfer: It is waited for, and timed.
     """
 
     kind = StepKind.VERIFY
@@ -24,6 +41,7 @@ class VerifyCommand(Command):
 
     followers: tuple[Instance, ...] = ()
     former: Instance | None = None
+    transfer: Transfer | None = None
     writes_closed: bool = False
 
     def begin(self, context: Context) -> Command:
@@ -34,7 +52,18 @@ class VerifyCommand(Command):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DifferenceResult(StepResult):
+class VerifyResult(StepResult):
+    """Result of VERIFY.
+
+    Attributes:
+        transfer_time: For how long the command's transfer has held up commits; None = it has not ended.
+    """
+
+    transfer_time: timedelta | None = timedelta()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DifferenceResult(VerifyResult):
     """Result of VERIFY if a server is not in the expected state.
 
     Attributes:
