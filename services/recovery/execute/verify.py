@@ -8,11 +8,12 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.servers.positions import channel_from, received, without
+from services.recovery.core.servers.positions import channel_from, received, without, without_writer
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare
+from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -76,7 +77,7 @@ async def _await_transfer(
         replicas = [
             server for server in readings if server.key in transfer.replicas and server.reading.last_check_valid
         ]
-        complete_count = sum(not without(transfer.transactions, received(replica, primary)) for replica in replicas)
+        complete_count = sum(_has_received(replica, transfer.transactions, primary) for replica in replicas)
         if complete_count >= transfer.count or (transfer.timeout is not None and waited >= transfer.timeout):
             return waited
         if waited >= within:
@@ -84,6 +85,11 @@ async def _await_transfer(
         await asyncio.sleep(_POLL_S)
         readings = await asyncio.gather(*map(read, replicas))
         waited = timedelta(seconds=monotonic_s() - began_s)
+
+
+def _has_received(replica: Instance, transactions: GtidSet, source: InstanceKey) -> bool:
+    """Return whether a replica lacks none of these, except its own ones: its IO thread discards those."""
+    return not without(without_writer(transactions, replica), received(replica, source))
 
 
 def _errant(former: Instance, primary: Instance) -> str:
