@@ -111,6 +111,7 @@ class Poller:
         self._probe_calls = ProbeCalls(settings, clock, self._note_long, self._note_slow, self._note_hanging)
         self._running: dict[InstanceKey, asyncio.Task[ProbeResult | None]] = {}
         self._routine: set[InstanceKey] = set()  # Those that count towards `MOST_ROUTINE`.
+        self._repeated: set[InstanceKey] = set()  # Those whose running probe is followed by another one at once.
         self._without_place: set[InstanceKey] = set()  # Instances whose last probe found no slot, which is logged once.
         self._wake = asyncio.Event()
         self._wake_ns: int | None = None  # Boot time of the next planned wake-up.
@@ -331,9 +332,16 @@ class Poller:
         await asyncio.wait((self.probe(key, ProbeDepth.FULL),))
 
     def probe_soon(self, keys: Iterable[InstanceKey]) -> None:
-        """Probe instances now instead of at their due time; before `run`, all are due anyway."""
-        if self._tasks is not None and not self._is_stopping:
-            for key in sorted(keys):
+        """Probe instances now instead of at their due time; before `run`, all are due anyway.
+
+        A running probe may have read its server before the reason for this call, so another one follows it.
+        """
+        if self._tasks is None or self._is_stopping:
+            return
+        for key in sorted(keys):
+            if key in self._running:
+                self._repeated.add(key)
+            else:
                 self.probe(key, ProbeDepth.ROUTINE)
 
     async def _probe_once(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult | None:
@@ -351,6 +359,8 @@ class Poller:
         finally:
             del self._running[key]
             self._routine.discard(key)
+            is_repeated = key in self._repeated
+            self._repeated.discard(key)
         self._without_place.discard(key)
         try:
             self._absorb(result)
@@ -360,6 +370,8 @@ class Poller:
             self._first_round.discard(key)
             self._check_ready()
             self._wake_if_due()
+        if is_repeated and self.is_followed(key):
+            self.probe_soon([key])
         return result
 
     def _note_long(self, key: InstanceKey) -> None:

@@ -238,7 +238,7 @@ class Operator:
         self._begin(f"apply the relay log of {server}")
         await server.channel.stop(receiver=True, applier=True)
         server.channel.configure(replace(server.channel.info, delay_s=0))
-        server.channel.start(receiver=False, applier=True)
+        server.channel.start(receiver=False, applier=True, at_relay_position=True)
         await settle(self._fleet, _REMEDY_S)
         return True
 

@@ -80,6 +80,8 @@ class ModelProber:
                 raise
             return await self._read(key, depth, deadline_s)
         self._sessions[key], session.on_end = session, partial(copy_context().run, self._signal, key, server)
+        if not session.is_open:  # It has ended while the answer was under way.
+            self._signal(key, server)
         return instance
 
     def _signal(self, key: InstanceKey, server: Server) -> None:

@@ -39,7 +39,8 @@ def judge_attached(truth: Truth, cluster: Cluster, server: Server, recovery: Rec
     """Require that a server which has rejoined, or was rebuilt, had no row that the primary lacks."""
     primary, age_s = cluster.rightful, truth.age_s(recovery)
     is_sound = primary is cluster.published and truth.is_steady(primary, age_s) and not cluster.lacking_on(primary)
-    if server.channel.replicates and is_sound:
+    is_moved_by_hand = server in cluster.touched and not server.channel.receives_from(primary)
+    if server.channel.replicates and is_sound and not is_moved_by_hand:
         began_s = truth.world.now_s - age_s
         older = {transaction.row for transaction in server.data.history if transaction.commit_s < began_s}
         if extra := cluster.own_rows(server) & older:

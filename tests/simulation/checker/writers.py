@@ -65,7 +65,8 @@ class Writers:
     def lacks_semi_sync(self, cluster: Cluster) -> bool:
         """Return whether a primary with a replica is without the durability that it had, or that was ordered."""
         primary, durability = cluster.rightful, self._truth.orders.policies[-1].durability
-        is_configured = primary.option_file.replica_enabled and not durability and not cluster.touched
+        is_changed_by_hand = cluster.touched or primary.origin is Origin.PERSON
+        is_configured = primary.option_file.replica_enabled and not durability and not is_changed_by_hand
         has_replica = any(
             member.channel.receives_from(primary) and not member.channel.is_held_up for member in cluster.members
         )

@@ -121,10 +121,11 @@ class Channel:
             self.sql_errno = 0
             self.discard_relay_log()
 
-    def start(self, *, receiver: bool, applier: bool) -> None:
+    def start(self, *, receiver: bool, applier: bool, at_relay_position: bool = False) -> None:
+        """Start threads. `at_relay_position`: the channel was changed to name that position, which keeps its log."""
         server = self._server
         server.must_stay_stopped = False
-        if self.is_stopped and not server.release.keeps_relay_log:
+        if self.is_stopped and not (server.release.keeps_relay_log or at_relay_position):
             self.discard_relay_log()
             is_current = self.info.using_gtid == "current_pos"
             self.received = server.data.current_position(server.server_id) if is_current else server.data.replicated

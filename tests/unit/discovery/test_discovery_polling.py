@@ -117,6 +117,19 @@ def test_suspicion_beyond_the_limit_is_followed_when_there_is_room() -> None:
     run_virtually(scenario())
 
 
+def test_request_during_a_probe_gets_another_one() -> None:
+    async def scenario() -> None:
+        async with Watched(instance("p"), instance("r", "p")) as watched:
+            watched.prober.queue_s[key("r")], before = 0.05, len(watched.prober.asked)
+            for _ in range(3):
+                watched.poller.probe_soon([key("r")])
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(0.3)
+            assert sum(one == key("r") for one, _, _ in watched.prober.asked[before:]) == 2
+
+    run_virtually(scenario())
+
+
 def test_waiting_for_a_place_is_neither_slow_nor_hanging() -> None:
     async def scenario() -> None:
         async with Watched(instance("p")) as watched:

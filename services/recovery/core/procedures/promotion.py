@@ -204,7 +204,7 @@ def _roll_back(run: Run) -> Procedure[str]:
     recovery = run.recovery
     candidates = map(run.server, sorted(recovery.maybe_promoted))
     in_doubt = [server.key for server in candidates if not (server.reading.last_check_valid and server.read_only)]
-    restores = (keeping_closed(step, run.cluster) for step in restore_steps(recovery.steps))
+    restores = (_with_wait(run, keeping_closed(step, run.cluster)) for step in restore_steps(recovery.steps))
     steps = [step for step in restores if step.instance not in in_doubt and _is_ours(run, step)]
     # A promotion that failed half-way may have left its server writable, which would keep the old primary read-only.
     promotions = {
@@ -243,6 +243,14 @@ def _roll_back(run: Run) -> Procedure[str]:
     if problems:
         return f"{''.join(problems)}; their steps list the statements that remain"
     return "; all changes were rolled back" if steps else ""
+
+
+def _with_wait(run: Run, restore: Step) -> Step:
+    """Return a rollback with what must precede the writes of the old primary: a restart may have ended its wait."""
+    reopens = restore.instance == run.recovery.failed and restore.enables_writes
+    if not reopens or any(wait.source for wait in restore.operations_of(SetSemiSync)):
+        return restore
+    return replace(restore, operations=(*before_writes(run.situation(), run.old_primary), *restore.operations))
 
 
 def _is_ours(run: Run, restore: Step) -> bool:

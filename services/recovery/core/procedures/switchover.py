@@ -123,6 +123,8 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
         if not run.is_done(StepKind.DEMOTE) and run.recovery.last_step(StepKind.BLOCK) is None:
+            if channel_from(target, primary.key) is None:  # A power cut may have restored an older channel.
+                raise Abort(f"nothing was blocked: {target.key} no longer replicates from {primary.key}")
             demotion = () if is_pair else (demote_step(primary, target),)
             keep_up = CatchUpCommand(catch_up, target=primary.executed_gtid_set, keeps_up=True)
             results = yield Together((keep_up, *demotion))
