@@ -788,7 +788,8 @@ class Nemesis:
             self._checker.on_promoted_by_hand(replica)
             self._fleet.write_directly(replica)
             for member in members if moves_others else ():
-                if member is not replica and member.data.channel and await remove_channel(member):
+                is_replica = member.data.channel and not self._cluster.imports_on(member)
+                if member is not replica and is_replica and await remove_channel(member):
                     self._cluster.touched.add(member)
                     self._fleet.attach(member, replica)
 
