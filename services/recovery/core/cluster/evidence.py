@@ -8,7 +8,7 @@ from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.safety.no_avoidable_loss import abandoned, unfiltered_original
+from services.recovery.core.safety.no_avoidable_loss import abandoned, is_fed, lost_in_setback, unfiltered_original
 from services.recovery.core.servers.positions import (
     common,
     executed,
@@ -137,14 +137,13 @@ def lost_in_restart(known: DecisionInput) -> str:
     behind = abandoned(known.situation(primary.key), reading)
     for holder in (member for member in known.cluster.responding if not member.is_forked):
         assert holder.reading is not None
-        has = received(holder.reading, primary.key)
         # A writable primary is ahead of its own reading, and uses the GTIDs that it has lost again.
-        is_cut_off = not _is_fed(holder.reading, reading)
+        is_cut_off = not is_fed(holder.reading, reading)
         is_comparable = primary.is_read_only or (is_cut_off and _is_read_before(holder.reading, reading))
         evidence = (
             behind.get(holder.key) if is_comparable else None,
             still_lacking(holder, known),
-            _common(_newly_lost(primary), has) if is_cut_off else None,
+            lost_in_setback(primary.record, reading, holder.reading),
         )
         if lost := next(filter(None, evidence), None):
             return f"{holder.key} has {lost}, which {primary.key} lacks"
@@ -192,7 +191,7 @@ def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
         return False
     if member.record.server_uuid in primary.setback.unaffected:
         return True
-    if reading is None or _is_fed(reading, primary):
+    if reading is None or is_fed(reading, primary):
         return False
     lost, has = parsed(primary.flavor, primary.setback.whole.gtid_set), received(reading, primary.key)
     return bool(lost) and has is not None and type(has) is type(lost) and not _common(lost, has)
@@ -291,18 +290,7 @@ def is_compared_with_all(known: DecisionInput) -> bool:
     if not is_probed or cluster.awaits_reading:
         return False
     ahead = (member.reading for member in ahead_of_primary(known) if member.reading and not member.is_forked)
-    return all(_is_fed(server, reading) for server in ahead)
-
-
-def _is_fed(replica: Instance, primary: Instance) -> bool:
-    """Return whether a replica receives from a primary that may have been set back.
-
-    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each
-    process writes a new file, so the position of such a thread is in another one.
-    """
-    written, read = primary.binlog_position, received_position(replica, primary.key)
-    is_stale = primary.setback is not None and written is not None and read is not None and read.file != written.file
-    return is_receiving(replica, primary.key) and not is_stale
+    return all(is_fed(server, reading) for server in ahead)
 
 
 def _is_read_before(first: Instance, second: Instance) -> bool:

@@ -14,6 +14,9 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.candidates.outcome import why_no_donor
+from services.recovery.core.cluster.classify import new_setback
+from services.recovery.core.cluster.member import is_receiving
+from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.step import StepKind, StepState
@@ -26,6 +29,7 @@ from services.recovery.core.servers.positions import (
     executed,
     held,
     missing,
+    parsed,
     read_from,
     received,
     received_position,
@@ -63,9 +67,37 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
             transactions = missing(transactions, type(transactions).parse(allowed.gtid_set if allowed else ""))
         if lacking := transactions or donation(situation, target, holder):
             return f"{holder} has {lacking}, which {target.key} lacks"
+    cluster = situation.cluster
+    for member in situation.direct_replicas if target.key == situation.failed else ():
+        is_witness = member.reading.last_check_valid and not cluster.is_forked(member)
+        if is_witness and (lost := lost_in_setback(cluster.record_at(target.key), target, member)):
+            return f"{member.key} has {lost}, which {target.key} has lost"
     if allowed is not None and situation.automatic and (original := unfiltered_original(situation, target)) is not None:
         return f"{original} has the changes that replication filters have excluded on {target.key}"
     return ""
+
+
+def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
+    """Return what a primary has newly lost, and a member that is cut off from it still has.
+
+    The primary may have used these GTIDs again, so that no comparison of positions shows them.
+    """
+    setback, has = new_setback(record, primary), received(holder, primary.key)
+    if setback is None or is_fed(holder, primary):
+        return None
+    lost = parsed(primary.flavor, setback.gtid_set)
+    return common(lost, has) if lost and has and type(lost) is type(has) else None
+
+
+def is_fed(replica: Instance, primary: Instance) -> bool:
+    """Return whether a replica receives from a primary that may have been set back.
+
+    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each
+    process writes a new file, so the position of such a thread is in another one.
+    """
+    written, read = primary.binlog_position, received_position(replica, primary.key)
+    is_stale = primary.setback is not None and written is not None and read is not None and read.file != written.file
+    return is_receiving(replica, primary.key) and not is_stale
 
 
 def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
