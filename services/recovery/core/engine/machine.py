@@ -28,7 +28,7 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
 from services.recovery.core.procedures.changes.procedure import change_topology
 from services.recovery.core.procedures.failover import failover
 from services.recovery.core.procedures.fence import fence_former_primary
@@ -217,9 +217,7 @@ class RecoveryMachine:
             former: The server as last read; None: the primary that this recovery replaces.
         """
         self.observe((), snapshot, now)
-        if self.awaits_readings and former is None and not self.run.is_done(StepKind.PROMOTE):
-            return None  # It is still the primary, and the readings may show that the failover can be rolled back.
-        if (command := self._late_fences.take_due(former)) is None:
+        if (command := self._late_fences.take_due(former, awaits_readings=self.awaits_readings)) is None:
             return None
         self._start_beside(command)
         return self._actions()

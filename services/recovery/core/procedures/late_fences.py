@@ -33,14 +33,18 @@ class LateFences:
         self._run = run
         self._start_times: dict[InstanceKey, datetime] = {}
 
-    def take_due(self, former: Instance | None) -> Command | None:
+    def take_due(self, former: Instance | None, *, awaits_readings: bool) -> Command | None:
         """Return the fence for a former primary that admits writes again, and count it as begun; None: none is due.
 
         Args:
             former: The server as last read. None: the primary that this recovery replaces; the procedure waits for
                 this fence, and a rollback undoes it.
+            awaits_readings: A new leader has not read the servers yet. They may show that a failover can be rolled
+                back, so a primary that has not been replaced is left alone.
         """
         run, recovery = self._run, self._run.recovery
+        if awaits_readings and former is None and not run.is_done(StepKind.PROMOTE):
+            return None
         server = former or run.old_primary
         fences = [step for step in recovery.steps if (step.kind, step.instance) == (StepKind.FENCE, server.key)]
         is_settled = bool(fences) and self._is_in_force(fences[-1], server.key)
