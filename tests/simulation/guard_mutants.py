@@ -29,8 +29,6 @@ _EQUIVALENT: Final = (
     "without `has is None`",
     "without `has`",
     "`had` is True",
-    "without `lacking`",
-    "without `kept`",
 )
 """Mutations that change no result: of shortcuts for speed, and of checks for the type checker."""
 

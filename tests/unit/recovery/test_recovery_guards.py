@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
     donation,
+    is_fed,
     why_abandons,
     why_not_reconnect,
     why_only_copy,
@@ -27,12 +28,13 @@ from services.recovery.core.steps.sequences import NOT_YET_KNOWN
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState, Upstream
 from services.shared.topology.convert import key_to_proto
-from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, MariadbGtidState, WaitCause
 from tests.support.recovery.topologies import (
     NOW,
+    PROCESS,
     READ,
     SEEN,
     UNREADABLE,
@@ -495,3 +497,39 @@ def test_io_thread_is_not_restarted_if_that_deletes_unapplied_transactions() -> 
 def test_a_member_outside_its_group_is_never_writable(state: GroupMemberState) -> None:
     member = replace(primary(), group=GroupState("g", state=state))
     assert bool(why_never_writable(member)) is (state is GroupMemberState.OFFLINE)
+
+
+REUSED = Setback(NOW, f"{uuid(1)}:91-95", reused=True, process=PROCESS + 1)
+OLD_FILE, NEW_FILE = BinlogPosition("binlog.000001", 900), BinlogPosition("binlog.000002", 400)
+SET_BACK = primary(reading=READ, read_only=True, process=PROCESS + 1, setback=REUSED, binlog_position=NEW_FILE)
+FED = replica("a", 92, io_state=ThreadState.ON, read_position=NEW_FILE)
+SEEMS_FED = replica("a", 92, io_state=ThreadState.ON, read_position=OLD_FILE)
+
+SETBACKS: dict[str, tuple[Instance, Instance, bool]] = {
+    "the replica is cut off": (SET_BACK, replica("a", 92), True),
+    "it still reports the ended process": (SET_BACK, SEEMS_FED, True),
+    "it receives from the new process": (SET_BACK, FED, False),
+    "it has none of the lost ones": (SET_BACK, replica("a", 90), False),
+    "it is silent": (SET_BACK, silent(replica("a", 92)), False),
+    "it is forked itself": (SET_BACK, replica("a", 92, setback=REUSED, process=PROCESS + 1), False),
+    "no setback": (replace(SET_BACK, setback=None), replica("a", 92), False),
+    "the lost ones are not known": (replace(SET_BACK, setback=replace(REUSED, gtid_set="?")), replica("a", 92), False),
+}
+
+
+@pytest.mark.parametrize(("restarted", "holder", "is_refused"), SETBACKS.values(), ids=SETBACKS)
+def test_reused_gtids_hide_no_lost_transactions(restarted: Instance, holder: Instance, is_refused: bool) -> None:
+    problem = f"{A} has {uuid(1)}:91-92, which {P} has lost"
+    assert why_abandons(situation(restarted, holder), restarted) == (problem if is_refused else "")
+
+
+def test_setback_of_a_candidate_is_left_to_the_choice() -> None:
+    candidate = replica("b", setback=REUSED, process=PROCESS + 1)
+    assert why_abandons(situation(candidate), candidate) == ""
+
+
+def test_connected_replica_is_fed_unless_it_reads_a_file_from_before_a_setback() -> None:
+    assert not is_fed(SEEMS_FED, SET_BACK)
+    assert is_fed(SEEMS_FED, replace(SET_BACK, setback=None))
+    assert is_fed(SEEMS_FED, replace(SET_BACK, binlog_position=None))
+    assert is_fed(replica("a", io_state=ThreadState.ON), SET_BACK)

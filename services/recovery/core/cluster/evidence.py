@@ -10,12 +10,12 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import abandoned, is_fed, lost_in_setback, unfiltered_original
 from services.recovery.core.servers.positions import (
-    common,
     executed,
     parsed,
     read_from,
     received,
     received_position,
+    shared,
     without,
 )
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, written_past
@@ -166,7 +166,7 @@ def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
     lost = _newly_lost(primary)
     not_reused = lost and without(lost, executed(reading))
     has = received(holder.reading, primary.key)
-    return _common(lost_of_record(primary.record, reading), has) or _common(not_reused, has)
+    return shared(lost_of_record(primary.record, reading), has) or shared(not_reused, has)
 
 
 def _newly_lost(primary: Member) -> GtidSet | None:
@@ -194,7 +194,7 @@ def lacks_all_lost(member: Member, known: DecisionInput) -> bool:
     if reading is None or is_fed(reading, primary):
         return False
     lost, has = parsed(primary.flavor, primary.setback.whole.gtid_set), received(reading, primary.key)
-    return bool(lost) and has is not None and type(has) is type(lost) and not _common(lost, has)
+    return bool(lost) and has is not None and type(has) is type(lost) and not shared(lost, has)
 
 
 def unreachable_replicas(known: DecisionInput) -> list[Member]:
@@ -296,7 +296,3 @@ def is_compared_with_all(known: DecisionInput) -> bool:
 def _is_read_before(first: Instance, second: Instance) -> bool:
     first_time, second_time = first.reading.last_seen_time, second.reading.last_seen_time
     return first_time is not None and second_time is not None and first_time < second_time
-
-
-def _common(first: GtidSet | None, second: GtidSet | None) -> GtidSet | None:
-    return common(first, second) if first and second and type(first) is type(second) else None

@@ -25,7 +25,6 @@ from services.recovery.core.servers.positions import (
     applied_all,
     by_position,
     channel_from,
-    common,
     executed,
     held,
     missing,
@@ -34,6 +33,7 @@ from services.recovery.core.servers.positions import (
     received,
     received_position,
     salvage,
+    shared,
     unapplied,
     without,
 )
@@ -85,8 +85,7 @@ def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Inst
     setback, has = new_setback(record, primary), received(holder, primary.key)
     if setback is None or is_fed(holder, primary):
         return None
-    lost = parsed(primary.flavor, setback.gtid_set)
-    return common(lost, has) if lost and has and type(lost) is type(has) else None
+    return shared(parsed(primary.flavor, setback.gtid_set), has)
 
 
 def is_fed(replica: Instance, primary: Instance) -> bool:
@@ -182,7 +181,7 @@ def _lost_of_record(situation: Situation, target: Instance, holder: InstanceKey)
     """Return what the record says that the primary had, and a member has, but a server lacks."""
     lacking = _lacking_of_record(situation, target)
     kept = received(instance_of(situation.snapshot, holder), situation.failed)
-    return common(lacking, kept) if lacking and kept and type(lacking) is type(kept) else None
+    return shared(lacking, kept)
 
 
 def _lacking_of_record(situation: Situation, server: Instance) -> GtidSet | None:

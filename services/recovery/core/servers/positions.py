@@ -79,6 +79,11 @@ def common(left: GtidSet, right: GtidSet) -> GtidSet:
     return one.intersect(other)
 
 
+def shared(left: GtidSet | None, right: GtidSet | None) -> GtidSet | None:
+    """Return the transactions that are known to be in both sets; None if one is empty, unknown or of another flavor."""
+    return common(left, right) if left and right and type(left) is type(right) else None
+
+
 def union_all(flavor: Flavor, sets: Iterable[GtidSet]) -> GtidSet:
     whole = empty_set(flavor)
     for part in sets:
