@@ -111,7 +111,7 @@ class Poller:
         self._probe_calls = ProbeCalls(settings, clock, self._note_long, self._note_slow, self._note_hanging)
         self._running: dict[InstanceKey, asyncio.Task[ProbeResult | None]] = {}
         self._routine: set[InstanceKey] = set()  # Those that count towards `MOST_ROUTINE`.
-        self._repeated: set[InstanceKey] = set()  # Those whose running probe is followed by another one at once.
+        self._repeated: set[InstanceKey] = set()  # Instances that are probed again when their running probe ends.
         self._without_place: set[InstanceKey] = set()  # Instances whose last probe found no slot, which is logged once.
         self._wake = asyncio.Event()
         self._wake_ns: int | None = None  # Boot time of the next planned wake-up.

@@ -11,7 +11,7 @@ The runner and the dry run use the same machine. What differs between kinds of s
 - Before a command is executed, `objection` applies the guards to it.
 - A new leader marks running steps as unknown and appends further ones, so the history shows which leader did what.
 - No other recovery of a cluster can be registered while one is open, so this one fences former primaries that return.
-  Such a fence waits for nothing: neither for a step, nor for the readings with which a new leader resumes.
+  The fence of a replaced primary does not wait for the readings with which a new leader resumes.
 """
 
 from __future__ import annotations
