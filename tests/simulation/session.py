@@ -180,7 +180,8 @@ class ModelSession(port.Session):
     def _answer_to(self, reading: Ahead, server: Server) -> Any:
         match reading:
             case Ahead.SERVER:
-                return self._observed(server)
+                least_uptime_s = max(self._world.now_s - (int(server.start_s) + 1), 0.0)
+                return altered(self._observed(server), uptime=timedelta(seconds=least_uptime_s))
             case Ahead.SEMI_SYNC:
                 return self._observed(server, "semi_sync").semi_sync
             case Ahead.REFUSING_VARIABLES:

@@ -13,14 +13,21 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.results import Row
 
 _LATEST: Final = 2**62
+_UPTIME: Final = "CAST(VARIABLE_VALUE AS SIGNED)"
 
 
-def select_process(dialect: Dialect) -> str:
-    """Return the statement for `process`, the Unix second of the start, and `uptime` in seconds. It needs no grant."""
+def select_process(dialect: Dialect, *, with_uptime: bool = False) -> str:
+    """Return the statement for `process`, the Unix second of the start. It needs no grant.
+
+    Args:
+        with_uptime: Add `uptime`, the seconds since the end of that second, which the process has run at least. It is
+            negative until then. `Uptime` itself is a difference of whole seconds, so it can be almost one too long.
+    """
     schema = "information_schema" if dialect.mariadb else "performance_schema"
+    uptime = f", {_UPTIME} - 1 + MICROSECOND(NOW(6)) / 1e6 AS uptime" if with_uptime else ""
     return (
-        "SELECT UNIX_TIMESTAMP() - CAST(VARIABLE_VALUE AS SIGNED) AS process,"  # noqa: S608  its names are ours
-        f" CAST(VARIABLE_VALUE AS SIGNED) AS uptime FROM {schema}.global_status WHERE VARIABLE_NAME = 'Uptime'"
+        f"SELECT UNIX_TIMESTAMP() - {_UPTIME} AS process{uptime}"  # noqa: S608  its names are ours
+        f" FROM {schema}.global_status WHERE VARIABLE_NAME = 'Uptime'"
     )
 
 

@@ -148,6 +148,7 @@ class Instance(Value, frozen=True):
     depth: int | None = None
     co_primary: bool = False
     uptime: timedelta | None = None
+    """A probe reads it to within a second. A step of a recovery reads a lower bound, because proofs rest on it."""
     reading: Reading = field(default_factory=Reading)
     downtime: Downtime | None = None
     group: GroupState | None = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import time
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
@@ -32,7 +33,7 @@ from services.recovery.execute.mysql.connection import end_statement
 from services.recovery.execute.session import LOCK
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import abbreviated
-from services.shared.topology.instance import PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import (
@@ -499,6 +500,17 @@ async def test_locks_of_applications_and_their_limits_delay_no_promotion(deploy:
         await r1.execute(f"SET GLOBAL {limit.split()[0]} = DEFAULT")  # The commit below may take longer.
         await insert(r1, 3)
         assert await rows(r1) == [3]
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_a_step_counts_the_uptime_from_the_end_of_the_second_of_the_start(lab: Lab, flavor: Flavor) -> None:
+    (server,) = await lab.deploy("p", flavor=flavor)
+    key, account = key_of(server), server.credentials.management
+    with MysqlSession(key, ConnectionSettings(account.user, account.password)) as session:
+        await eventually(lambda: session.read_server(Instance(key)).uptime, within=5)
+        before_s, reading, after_s = time.time(), session.read_server(Instance(key)), time.time()
+    assert reading.uptime is not None
+    assert before_s <= reading.process + 1 + reading.uptime.total_seconds() <= after_s
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

@@ -243,7 +243,7 @@ def _process(server: Server) -> Rows:
 def _status(server: Server) -> Rows:
     return _named(
         {
-            "Uptime": int(server.world.now_s - server.start_s),
+            "Uptime": int(server.world.now_s) - int(server.start_s),
             "Threads_connected": len(server.sessions),
             "Rpl_semi_sync_source_status": server.variables.source_enabled and server.semi_sync_on,
             "Rpl_semi_sync_source_clients": server.client_count,

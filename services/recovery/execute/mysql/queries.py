@@ -125,7 +125,7 @@ def statements_of(session: SqlSession, reading: Ahead) -> Sequence[str]:
 def _select_server(dialect: Dialect) -> tuple[str, ...]:
     variables = _MARIADB if dialect.mariadb else _MYSQL
     variables += f", @@GLOBAL.{dialect.transaction_read_only_variable} AS tx_read_only"
-    return variables, dialect.show_replication_status, select_process(dialect)
+    return variables, dialect.show_replication_status, select_process(dialect, with_uptime=True)
 
 
 def read_server(session: SqlSession, known: Instance) -> Instance:
@@ -160,7 +160,7 @@ def _read_server(session: SqlSession, known: Instance) -> Instance:
         tx_read_only=tx_read_only_of(row),
         channels=with_status_settings(_as_known(known, channels_from_rows(channels)), channels),
         channels_left_over=known.channels_left_over and read_only is False,
-        uptime=reported_span(int(process[0]["uptime"])) if process else None,
+        uptime=reported_span(float(process[0]["uptime"])) if process else None,
         process=process_of(process),
         mariadb_gtid_state=MariadbGtidState(str(row["replica_position"] or ""), str(row["binlog_state"] or ""))
         if flavor is Flavor.MARIADB
