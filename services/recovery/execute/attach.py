@@ -8,7 +8,8 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.positions import channel_from, received
 from services.recovery.core.servers.replicate_from import configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
@@ -33,6 +34,7 @@ from services.recovery.execute.upstream import remove_upstreams
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -62,7 +64,9 @@ def attach(work: Work[AttachCommand]) -> StepResult:
         assert isinstance(change, ChangeSource)
         try:
             if state.channels:
-                work.send_all((*stop, change.keeping(state)), (start,))
+                work.send_all(stop, (change.keeping(state), start))
+                _require_no_new_transactions(work, source)
+                work.send_all((change.keeping(state),), (start,))
             else:
                 _create_channel(work, state, change, start)
             kept_out = _start(work, (start,))
@@ -93,6 +97,26 @@ def _fits(planned: Operations, state: Instance) -> bool:
     if not stop or not state.channels:
         return not stop and not state.channels
     return change.keeping(state) == ChangeSource.of(state.channels[0], change.config.source)
+
+
+def _require_no_new_transactions(work: Work[AttachCommand], primary: InstanceKey) -> None:
+    """Raise `StepFailed` if a stopped replica has received what the primary lacks since the two were compared.
+
+    Its former source may have returned in between. The next rejoin compares it while its channel stands still.
+    """
+    compared = work.command.instance
+    if compared is None or not compared.sources or (former := compared.sources[0]) == primary:
+        return
+    stopped = work.read()
+    if received(stopped, former) == received(compared, former):
+        return
+    try:
+        with work.reader(primary) as session:
+            other = session.read_server(Instance(primary))
+    except MysqlError as error:
+        raise StepFailed(f"{primary} could not be read: {describe(error)}") from None
+    if isinstance(compare(stopped, other), Has) or why_only_copy(stopped, former, [other]):
+        raise StepFailed(f"it has just received transactions from {former} that {primary} lacks")
 
 
 def _create_channel(
