@@ -22,7 +22,7 @@ from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.loss import with_actual_loss
+from services.recovery.core.safety.loss import previous_reading, with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
@@ -232,7 +232,8 @@ class NodeState:
             if server.semi_sync.source_enabled and server.flavor is Flavor.MARIADB:
                 before = self._topology.instance(server.key)
                 if before is not None and before.executed_gtid_set != server.executed_gtid_set:
-                    self.previous_readings[server.key] = before
+                    kept = self.previous_readings.get(server.key)
+                    self.previous_readings[server.key] = previous_reading(kept, before, server)
             elif self.previous_readings:
                 self.previous_readings.pop(server.key, None)
 

@@ -49,7 +49,8 @@ class Cluster:
         hands_off: Servers that must not be changed, and so are never promoted, with the reason.
         remembered: The state of its durability in the registry; empty = none.
         changed_times: When each server was last changed, claimed, or given another primary, by this node's clock.
-        previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position.
+        previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position, or
+            before the commits that still wait.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 

@@ -133,12 +133,27 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
     count = last.semi_sync.unacknowledged_count
     if count is None or count != previous.semi_sync.unacknowledged_count:
         return None
-    wait_start, earlier_time = _timeout_start(last), previous.reading.last_seen_time
-    if wait_start is None or earlier_time is None or wait_start - earlier_time > _MERGED_READINGS:
+    if not _has_waited_since(last, previous):
         return None  # A probe would have seen those commits wait, so they have completed.
-    reading = replace(last.reading, last_seen_time=earlier_time)
+    reading = replace(last.reading, last_seen_time=previous.reading.last_seen_time)
     earlier = replace(last, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading)
     return situation.with_readings([earlier])
+
+
+def previous_reading(kept: Instance | None, before: Instance, moved: Instance) -> Instance:
+    """Return the reading to keep when the position of a MariaDB source moves from `before` to `moved`.
+
+    While its oldest commits still wait, the positions that show them do not replace the reading from before them.
+    """
+    wait_start = moved.semi_sync.wait_start_time
+    is_stuck = wait_start is not None and wait_start == before.semi_sync.wait_start_time
+    return kept if kept is not None and is_stuck and _has_waited_since(moved, kept) else before
+
+
+def _has_waited_since(source: Instance, earlier: Instance) -> bool:
+    """Return whether the commits that a source shows beyond an earlier reading may all be waiting."""
+    wait_start, earlier_time = _timeout_start(source), earlier.reading.last_seen_time
+    return wait_start is not None and earlier_time is not None and wait_start - earlier_time <= _MERGED_READINGS
 
 
 def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
