@@ -74,7 +74,7 @@ def manual_candidates(known: DecisionInput) -> list[Member]:
     responding = [member for member in cluster.responding if not _has_unfiltered_original(member, known)]
     # A requested failover can also use the replicas of a dead replica.
     sources = {known.primary.key, *(member.key for member in cluster.with_role(Role.REPLICA) if member.is_absent)}
-    if any(not sources.isdisjoint(member.sources) for member in responding):
+    if any(not sources.isdisjoint(member.sources) for member in responding if not member.is_forked):
         return []
     if any(member.state is State.UNREAD for member in cluster.others):
         return []
