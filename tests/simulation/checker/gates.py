@@ -188,9 +188,10 @@ class Gates:
             return
         if self._completes[recovery.recovery_id]:  # The need was judged at that promotion.
             return
-        # After a downtime, primacy must probe again. Otherwise a crash is a reason until a probe shows the restart.
-        notice_s = 0.05 if old.start_s <= self._hands_off_s else NOTICE_S
-        if truth.watch.duration_s(("in service", old)) > age_s + notice_s:
+        # After a downtime, primacy must probe again. Otherwise a failure is a reason until a probe shows the return.
+        in_service_s = truth.watch.duration_s(("in service", old))
+        notice_s = 0.05 if truth.world.now_s - in_service_s <= self._hands_off_s else NOTICE_S
+        if in_service_s > age_s + notice_s:
             truth.tally.violate(Violation.NEEDLESS_FAILOVER, f"{old} is replaced, although it was in service before")
         process_id, served_s = self._served.get(old, (0, 0.0))
         timeouts = (
