@@ -52,7 +52,7 @@ class ProbeCalls:
         self._on_hanging = on_hanging
         self.failures: dict[InstanceKey, ProbeFailure] = {}
         self._full_ns: dict[InstanceKey, int] = {}  # When the last full probe of each server started.
-        self._sources: dict[InstanceKey, tuple[InstanceKey, ...]] = {}  # As that probe found them.
+        self._sources: dict[InstanceKey, tuple[InstanceKey, ...]] = {}  # As the last probe found them.
 
     def routine_depth(self, key: InstanceKey, now_ns: int) -> ProbeDepth:
         """Return how much the next routine probe of a server has to read."""
@@ -74,9 +74,10 @@ class ProbeCalls:
             log.info("discovery.instance_answers", extra={"instance": str(key)})
         sources = (*outcome.sources, *(channel.source for channel in outcome.upstreams))
         if result.depth is ProbeDepth.FULL:
-            self._full_ns[key], self._sources[key] = result.started_ns, sources
+            self._full_ns[key] = result.started_ns
         elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
+        self._sources[key] = sources
         if outcome.read_only is False and outcome.settings is not None and outcome.settings.offline_mode:
             self._full_ns.pop(key, None)  # That is an outage, and only a full probe shows its end.
 

@@ -154,3 +154,12 @@ def test_many_servers_share_the_full_probes_of_a_second() -> None:
     for each in fleet:
         calls.note(replace(result(instance(each.host)), depth=ProbeDepth.FULL))
     assert [calls.routine_depth(fleet[0], at_s * S) for at_s in (90, 101)] == [ProbeDepth.ROUTINE, ProbeDepth.FULL]
+
+
+def test_new_channel_is_read_fully_even_if_it_has_the_source_of_an_earlier_one() -> None:
+    calls = ProbeCalls(DiscoverySettings(), LoopClock(), *(lambda _: None,) * 3)
+    calls.note(replace(result(instance("a", "p")), depth=ProbeDepth.FULL))
+    calls.note(replace(result(instance("a")), depth=ProbeDepth.ROUTINE))
+    assert calls.routine_depth(key("a"), S) is ProbeDepth.ROUTINE
+    calls.note(replace(result(instance("a", "p")), depth=ProbeDepth.ROUTINE))
+    assert calls.routine_depth(key("a"), S) is ProbeDepth.FULL
