@@ -12,19 +12,19 @@ from tests.simulation.rounds import Outcome, play
 
 
 class Healing(enum.Enum):
-    """A mechanism, by the row that calls for it, and the option of `primacy policy set` that switches it off."""
+    """A mechanism, by the rows that call for it, and the option of `primacy policy set` that switches it off."""
 
-    REWIND = Row.REWIND, "--no-rewind"
-    REBUILD_OF_UNACKNOWLEDGED = Row.UNACKNOWLEDGED, "--no-rebuild-unacknowledged"
-    START_OF_REPLICATION = Row.STOPPED, "--no-start-stopped-replication"
+    REWIND = (Row.REWIND,), "--no-rewind"
+    REBUILD_OF_UNACKNOWLEDGED = (Row.UNACKNOWLEDGED,), "--no-rebuild-unacknowledged"
+    START_OF_REPLICATION = (Row.STOPPED, Row.ASLEEP), "--no-start-stopped-replication"
 
-    def __init__(self, row: Row, off_option: str) -> None:
-        self.row, self.off_option = row, off_option
+    def __init__(self, rows: tuple[Row, ...], off_option: str) -> None:
+        self.rows, self.off_option = rows, off_option
 
     def was_used_in(self, outcome: Outcome) -> bool:
         counts = outcome.coverage.counts
         has_killed = self is Healing.REWIND and counts["steps", StepKind.KILL.value] > 0
-        return has_killed or counts["rows", self.row.name.lower()] > 0
+        return has_killed or any(counts["rows", row.name.lower()] for row in self.rows)
 
 
 def needs_operator_without_healing(outcome: Outcome) -> bool:

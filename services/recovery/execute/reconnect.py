@@ -9,8 +9,10 @@ from services.recovery.execute.work import AnyWork
 
 def reconnect(work: AnyWork) -> StepResult:
     """Restart the IO thread of a replica, unless that would delete its relay log."""
-    for operation in work.command.step.operations:
-        if risk := why_not_reconnect(work.read(), work.command.source):
+    step = work.command.step
+    assert step.source is not None
+    for operation in step.operations:
+        if risk := why_not_reconnect(work.read(), step.source):
             return work.failed(risk)
         work.send_all((operation,))
     return work.done("its IO thread was restarted")

@@ -80,3 +80,22 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
                 "its replication has stopped with error 2003",
                 "its replication has stopped with error 1205",
             }
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_replica_does_not_sleep_through_the_return_of_its_source(flavor: Flavor, tmp_path: Path) -> None:
+    change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
+    async with Lab() as lab:
+        p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor)
+        await r1.execute("STOP REPLICA", f"CHANGE {change}_CONNECT_RETRY = 600", "START REPLICA")
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+            await suite.settled(fleet)
+            operator = Operator(suite, fleet)
+            await operator.run("pause {p} --reason test")
+            p.kill()
+            await p.shutdown()
+            await p.start()
+            assert not await is_replicating(r1)
+
+            await operator.run("resume {p}")
+            await eventually(partial(is_replicating, r1), within=30, message=suite.logs)

@@ -689,6 +689,13 @@ WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
 COPIES = {"rebuild_automatically": True}
 UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
 TIMED_OUT = replica("a", sql_state=ThreadState.OFF, sql_errno=1205, **ON)
+PAUSING = replica(
+    "a",
+    io_errno=2003,
+    read_position=BinlogPosition("binlog.000001", 900),
+    settings=ChannelSettings(connect_retry=timedelta(minutes=1)),
+)
+JUST_STARTED = replace(UP, uptime=timedelta(seconds=5), binlog_position=BinlogPosition("binlog.000002", 4))
 CRASHED = replace(
     BY_HAND,
     reading=UNREADABLE,
@@ -840,6 +847,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, BRANCHED), {"role": Role.DIVERGED, "rebuild_unacknowledged": True}, Row.NEEDS_REBUILD, {},
     ),
     "its applier has timed out": ((UP, TIMED_OUT), {}, Row.STOPPED, RecoveryKind.STOPPED_REPLICA),
+    "its source has started during its pause": ((JUST_STARTED, PAUSING), {}, Row.ASLEEP, RecoveryKind.STOPPED_REPLICA),
     "forked, and attached": (
         (UP, A), {"record": recorded(Role.DIVERGED, a={"forked": True}), **COPIES}, Row.NEEDS_BACKUP, {},
     ),
@@ -1125,3 +1133,14 @@ def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> 
     assert decided(UP, A, record=record).notes[0].next_try_time is None
     fenced = replace(record, members=(record.members[0], replace(record.members[1], role=Role.FENCED)))
     assert started(decided(UP, BY_HAND, record=fenced)) == (Row.FENCE_LIFTED, FENCE, "a")
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        pytest.param({"uptime": timedelta(seconds=55)}, id="the pause ends soon"),
+        pytest.param({"binlog_position": BinlogPosition("binlog.000001", 900)}, id="it may have failed just now"),
+    ],
+)
+def test_replica_keeps_its_pause_unless_it_would_long_miss_a_restarted_source(source: dict[str, Any]) -> None:
+    assert Row.ASLEEP not in decided(replace(JUST_STARTED, **source), PAUSING).rows

@@ -114,6 +114,7 @@ class Row(enum.Enum):
     COPY_COMPLETE = enum.auto()
     AWAITED = enum.auto()
     STOPPED = enum.auto()
+    ASLEEP = enum.auto()
     NEEDS_BACKUP = enum.auto()
     REBUILD = enum.auto()
     UNACKNOWLEDGED = enum.auto()

@@ -15,6 +15,7 @@ from services.shared.topology.channel import (
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.sources import SLOWEST_RETRY
 
 _LOCK_ERRORS: Final = frozenset({1205, 1213})
 """A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
@@ -43,6 +44,24 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     receiver_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
     applier_may_run = channel.sql_state is not ThreadState.OFF or _has_given_up_lock(channel)
     return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING
+
+
+def sleeps_through_return(replica: Instance, source: Instance) -> bool:
+    """Return whether a replica is in a long pause between connection attempts, during which its source has started.
+
+    By default that pause lasts a minute, and semi-synchronous commits wait for as long.
+    """
+    if len(replica.channels) != 1 or source.uptime is None:
+        return False
+    (channel,) = replica.channels
+    if channel.io_state is not ThreadState.CONNECTING or channel.sql_state is not ThreadState.ON:
+        return False
+    # Each process writes a new file. A replica that has reached this one has lost the source after its start.
+    read, written = channel.read_position, source.binlog_position
+    has_missed_start = read is not None and written is not None and read.file != written.file
+    pause = channel.settings.connect_retry if channel.settings is not None else None
+    is_long = pause is not None and pause - source.uptime > SLOWEST_RETRY
+    return channel.io_errno in NETWORK_ERRORS and has_missed_start and is_long
 
 
 def _has_given_up_lock(channel: ReplicationChannel) -> bool:

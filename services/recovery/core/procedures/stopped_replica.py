@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from services.recovery.core.cluster.record import MemberRecord, StopCause
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.cluster.stops import sleeps_through_return, stop_cause
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryState, Step, StepKind
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.operations import StartReplica
+from services.recovery.core.steps.reconnect import reconnect_step
 from services.recovery.core.steps.sequences import channel_name
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 
@@ -31,6 +33,8 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     """Plan the start of the situation's server. Nothing is undone: a further stop would look like an operator's."""
     replica = situation.primary
     record = situation.cluster.record_at(replica.key) or MemberRecord(replica.server_uuid, replica.key, Role.REPLICA)
+    if (source := _source_to_reconnect_to(situation)) is not None:
+        return situation.plan(source, [reconnect_step(replica, source)], NO_PROMOTION)
     cause = stop_cause(record, replica)
     if cause is None or not replica.channels:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
@@ -41,3 +45,14 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     start = StartReplica(channel=channel_name(replica, channel))
     step = change_step(replica, "start replication", start, reversible=False)
     return situation.plan(channel.source, [step], NO_PROMOTION)
+
+
+def _source_to_reconnect_to(situation: Situation) -> InstanceKey | None:
+    """Return the source of a replica whose IO thread must be restarted, since a start does not end its pause."""
+    replica = situation.primary
+    if not replica.sources:
+        return None
+    source = instance_of(situation.snapshot, replica.sources[0])
+    # A former leader may have been lost between the stop and the start.
+    is_half_done = any(step.state is not StepState.DONE for step in situation.steps_on(replica, StepKind.RECONNECT))
+    return source.key if is_half_done or sleeps_through_return(replica, source) else None

@@ -21,4 +21,5 @@ class ReconnectCommand(Command):
 
 def reconnect_step(replica: Instance, source: InstanceKey) -> Step:
     channel = channel_name_from(replica, source)
-    return step_on(replica, StepKind.RECONNECT, (StopReplica(Threads.IO, channel), StartReplica(Threads.IO, channel)))
+    operations = StopReplica(Threads.IO, channel), StartReplica(Threads.IO, channel)
+    return step_on(replica, StepKind.RECONNECT, operations, source=source)
