@@ -16,7 +16,7 @@ class Healing(enum.Enum):
 
     REWIND = (Row.REWIND,), "--no-rewind"
     REBUILD_OF_UNACKNOWLEDGED = (Row.UNACKNOWLEDGED,), "--no-rebuild-unacknowledged"
-    START_OF_REPLICATION = (Row.STOPPED, Row.ASLEEP), "--no-start-stopped-replication"
+    START_OF_REPLICATION = (Row.STOPPED, Row.MISSED_RETURN), "--no-start-stopped-replication"
 
     def __init__(self, rows: tuple[Row, ...], off_option: str) -> None:
         self.rows, self.off_option = rows, off_option

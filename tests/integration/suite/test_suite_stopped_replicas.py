@@ -83,7 +83,7 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-async def test_replica_does_not_sleep_through_the_return_of_its_source(flavor: Flavor, tmp_path: Path) -> None:
+async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(flavor: Flavor, tmp_path: Path) -> None:
     change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor)

@@ -847,7 +847,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, BRANCHED), {"role": Role.DIVERGED, "rebuild_unacknowledged": True}, Row.NEEDS_REBUILD, {},
     ),
     "its applier has timed out": ((UP, TIMED_OUT), {}, Row.STOPPED, RecoveryKind.STOPPED_REPLICA),
-    "its source has started during its pause": ((JUST_STARTED, PAUSING), {}, Row.ASLEEP, RecoveryKind.STOPPED_REPLICA),
+    "its source is back": ((JUST_STARTED, PAUSING), {}, Row.MISSED_RETURN, RecoveryKind.STOPPED_REPLICA),
     "forked, and attached": (
         (UP, A), {"record": recorded(Role.DIVERGED, a={"forked": True}), **COPIES}, Row.NEEDS_BACKUP, {},
     ),
@@ -1143,4 +1143,4 @@ def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> 
     ],
 )
 def test_replica_keeps_its_pause_unless_it_would_long_miss_a_restarted_source(source: dict[str, Any]) -> None:
-    assert Row.ASLEEP not in decided(replace(JUST_STARTED, **source), PAUSING).rows
+    assert Row.MISSED_RETURN not in decided(replace(JUST_STARTED, **source), PAUSING).rows

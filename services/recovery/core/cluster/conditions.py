@@ -11,7 +11,7 @@ from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.obstacles import obstacle_of
 from services.recovery.core.cluster.record import PASSING_CAUSES, StopCause
-from services.recovery.core.cluster.stops import sleeps_through_return
+from services.recovery.core.cluster.stops import pauses_past_return
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
@@ -434,7 +434,7 @@ def has_missed_return(member: Member, known: DecisionInput) -> bool:
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.reading is None or member.reading is None:
         return False
-    return sleeps_through_return(member.reading, source.reading)
+    return pauses_past_return(member.reading, source.reading)
 
 
 def may_be_started(member: Member, known: DecisionInput) -> bool:

@@ -184,7 +184,7 @@ REPAIRS: Final[Sequence[Rule[Call]]] = (
     Rule(Row.COPY_COMPLETE, COPYING, RESPONDS, [it.has_complete_copy, it.may_rejoin, it.keeps_its_data], do.rejoin),
     Rule(Row.AWAITED, REPLICA, RESPONDS, [it.is_awaited, it.may_rejoin, it.can_rejoin_now], do.rejoin),
     Rule(Row.STOPPED, REPLICA, SAME, [it.has_passing_stop, it.may_be_started, it.can_resume], do.start_replication),
-    Rule(Row.ASLEEP, REPLICA, SAME, [it.has_missed_return, it.may_be_started, it.can_resume], do.wake),
+    Rule(Row.MISSED_RETURN, REPLICA, SAME, [it.has_missed_return, it.may_be_started, it.can_resume], do.reconnect),
     Rule(Row.NEEDS_BACKUP, DIVERGED, RESPONDS, [it.is_read_only, it.is_forked], do.advise_backup),
     Rule(Row.REBUILD, UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
     Rule(Row.UNACKNOWLEDGED, UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those], do.rebuild),

@@ -114,7 +114,7 @@ class Row(enum.Enum):
     COPY_COMPLETE = enum.auto()
     AWAITED = enum.auto()
     STOPPED = enum.auto()
-    ASLEEP = enum.auto()
+    MISSED_RETURN = enum.auto()
     NEEDS_BACKUP = enum.auto()
     REBUILD = enum.auto()
     UNACKNOWLEDGED = enum.auto()

@@ -233,7 +233,7 @@ def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterato
     yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
 
 
-def wake(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+def reconnect(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     """Restart its IO thread, so that it connects now."""
     reason = "its source is back, and it would wait for its next connection attempt"
     yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])

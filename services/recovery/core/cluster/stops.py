@@ -46,7 +46,7 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING
 
 
-def sleeps_through_return(replica: Instance, source: Instance) -> bool:
+def pauses_past_return(replica: Instance, source: Instance) -> bool:
     """Return whether a replica is in a long pause between connection attempts, during which its source has started.
 
     By default that pause lasts a minute, and semi-synchronous commits wait for as long.

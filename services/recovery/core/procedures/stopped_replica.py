@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.cluster.situation import Situation, instance_of
-from services.recovery.core.cluster.stops import sleeps_through_return, stop_cause
+from services.recovery.core.cluster.stops import pauses_past_return, stop_cause
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.fence import require
@@ -48,11 +48,11 @@ def plan_stopped_replica(situation: Situation) -> Plan:
 
 
 def _source_to_reconnect_to(situation: Situation) -> InstanceKey | None:
-    """Return the source of a replica whose IO thread must be restarted, since a start does not end its pause."""
+    """Return the source if the IO thread must be restarted: `START REPLICA` alone does not end its pause."""
     replica = situation.primary
     if not replica.sources:
         return None
     source = instance_of(situation.snapshot, replica.sources[0])
     # A former leader may have been lost between the stop and the start.
     is_half_done = any(step.state is not StepState.DONE for step in situation.steps_on(replica, StepKind.RECONNECT))
-    return source.key if is_half_done or sleeps_through_return(replica, source) else None
+    return source.key if is_half_done or pauses_past_return(replica, source) else None
