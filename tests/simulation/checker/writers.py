@@ -26,6 +26,8 @@ class Writers:
         self._written_s: dict[Server, float] = {}
         self._wrong_since_s: dict[Server, float] = {}
         """The first of the consecutive writes of each server that it should have refused."""
+        self._forked_rows: set[int] = set()
+        """Owed rows that only forked members have, through no fault of primacy."""
         self._strict_clusters: set[Cluster] = set()
         """Those that have met their strict policy."""
         self._blocked: dict[Server, int] = {}
@@ -50,7 +52,7 @@ class Writers:
     def judge(self, cluster: Cluster, write: Write, *, may_write: bool) -> None:
         """Judge a write; `may_write`: its server is the primary, or primacy is promoting it."""
         server, now_s = write.server, self._truth.world.now_s
-        lacking = cluster.lacking_on(server) if server is cluster.rightful else ()
+        lacking = self._lacking_on_primary(cluster) if server is cluster.rightful else set()
         if not self.is_writing(server) or (may_write and not lacking):
             self._wrong_since_s.pop(server, None)
         self._written_s[server] = now_s
@@ -61,6 +63,20 @@ class Writers:
         elif server is cluster.published or server not in cluster.strays:
             self._judge_blocked_port(write)
             self._judge_reaction(cluster, write, len(lacking))
+
+    def _lacking_on_primary(self, cluster: Cluster) -> set[int]:
+        """Return the owed rows for which the primary must be fenced.
+
+        A fence serves the promotion of a member that has them. If each of those has received writes of the set-back
+        primary while primacy could not act, all are forked, and the primary stays: see the forks in `roles.md`.
+        """
+        primary = cluster.rightful
+        lacking = cluster.lacking_on(primary)
+        if lacking and self._truth.watch.duration_s(("managed", primary)) < 0:
+            written = {row for row in primary.data.rows & cluster.writes.keys() if row > max(lacking)}
+            if all(member.data.rows & written for member in cluster.members if member.data.rows & lacking):
+                self._forked_rows |= lacking
+        return lacking - self._forked_rows
 
     def lacks_semi_sync(self, cluster: Cluster) -> bool:
         """Return whether a primary with a replica is without the durability that it had, or that was ordered."""

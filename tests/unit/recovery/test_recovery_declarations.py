@@ -72,6 +72,12 @@ def test_adoption_lists_what_each_member_has_more_and_a_silent_primary_as_unknow
     assert adoption(record(), [primary(), PROMOTED, B], PROMOTED).abandoned == {P: ""}
 
 
+def test_adoption_stops_a_writable_primary_that_has_a_channel() -> None:
+    adopted = adoption(record(), [replace(WRITER, channels=replica("p", source=A.key).channels), PROMOTED, B], PROMOTED)
+    assert adopted.effects[0] == "p:3306 is made read-only"
+    assert roles_of(adopted.update.notes)["p"] == (Role.DEPOSED, 0)
+
+
 @pytest.mark.parametrize(
     ("server", "role", "reason"),
     [

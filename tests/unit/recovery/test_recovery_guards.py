@@ -389,6 +389,30 @@ def test_replica_with_filters_is_not_promoted_beside_a_server_with_all_rows(
     assert not why_abandons(cluster, servers[0]), "only a promotion is judged by this"
 
 
+FULLER = replica("b", 110, channels=())
+FORKED = recorded(deposed=FULLER)["record"]
+FORKED = replace(FORKED, members=tuple(replace(member, forked=member.endpoint == B) for member in FORKED.members))
+FORMER_PRIMARIES: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
+    "it has more": ([replica("a"), FULLER], REPLACED, True),
+    "it has diverged": ([replica("a"), FULLER], recorded(diverged=FULLER), True),
+    "the replica has received it": ([replica("a", 110, executed=100), FULLER], REPLACED, False),
+    "the replica cannot be compared": ([replica("a", executed_gtid_set="?"), FULLER], REPLACED, True),
+    "an operator has asked": ([replica("a"), FULLER], {**REPLACED, "automatic": False}, False),
+    "it does not respond": ([replica("a"), silent(FULLER)], REPLACED, False),
+    "it has a channel": ([replica("a"), replica("b", 110, source=A)], REPLACED, False),
+    "it is forked": ([replica("a"), FULLER], {"record": FORKED}, False),
+    "its copy is incomplete": ([replica("a"), FULLER], recorded(copying=FULLER), False),
+}
+
+
+@pytest.mark.parametrize(("servers", "facts", "objects"), FORMER_PRIMARIES.values(), ids=FORMER_PRIMARIES)
+def test_allowed_loss_does_not_cover_what_a_replaced_primary_has(
+    servers: list[Instance], facts: dict[str, Any], objects: bool
+) -> None:
+    cluster = situation(*servers, **{"automatic": True, **facts})
+    assert bool(why_abandons(cluster, servers[0], Loss(LossState.UNKNOWN, f"{uuid(1)}:101-110"))) is objects
+
+
 EMPTY = primary(reading=READ, server_uuid=uuid(8), executed_gtid_set="")
 INHERITED = replica("b", executed_gtid_set=THIRD, channels=())
 IMPORTING = primary(reading=READ, **WITH_IMPORT)

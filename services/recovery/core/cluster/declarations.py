@@ -116,7 +116,11 @@ def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instanc
     if server.server_uuid == record.server_uuid:
         return _confirmation(record, servers, server)
     declaration = _succession(record, servers, server)
-    rivals = [other for other in servers if other.leads and other.server_uuid != server.server_uuid]
+    # The old primary counts whatever its channels are: it may have kept one from a former co-primary.
+    writers = (
+        other for other in servers if other.leads or (other.writable and other.server_uuid == record.server_uuid)
+    )
+    rivals = [other for other in writers if other.server_uuid != server.server_uuid]
     notes = [as_primary(record, server), *(with_marks_only(record, rival, Role.DEPOSED) for rival in rivals)]
     fences = (f"{rival.key} is made read-only" for rival in rivals)
     return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))

@@ -72,8 +72,24 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
         is_witness = member.reading.last_check_valid and not cluster.is_forked(member)
         if is_witness and (lost := lost_in_setback(cluster.record_at(target.key), target, member)):
             return f"{member.key} has {lost}, which {target.key} has lost"
-    if allowed is not None and situation.automatic and (original := unfiltered_original(situation, target)) is not None:
-        return f"{original} has the changes that replication filters have excluded on {target.key}"
+    return why_needs_adoption(situation, target) if allowed is not None and situation.automatic else ""
+
+
+def why_needs_adoption(situation: Situation, replica: Instance) -> str:
+    """Return which server has rows that a replica can fetch from no donor; empty = none.
+
+    An operator can keep these rows by adopting that server, so no automatic failover gives them up.
+    """
+    if (original := _unfiltered_original(situation, replica)) is not None:
+        return f"{original} has the changes that replication filters have excluded on {replica.key}"
+    cluster = situation.cluster
+    for key in sorted(cluster.replaced - cluster.copying - {situation.failed}):
+        former = instance_of(situation.snapshot, key)
+        if former.channels or cluster.is_forked(former):
+            continue
+        has = received(replica, read_from(replica, situation.failed))
+        if lacking := abandoned(situation, replace(replica, executed_gtid_set=str(has or ""))).get(key):
+            return f"the replaced primary {key} has {lacking}, which {replica.key} lacks"
     return ""
 
 
@@ -99,7 +115,7 @@ def is_fed(replica: Instance, primary: Instance) -> bool:
     return is_receiving(replica, primary.key) and not is_stale
 
 
-def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
+def _unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
     """Return a server that has all transactions of a filtered replica, and so has more of their rows.
 
     It is a replaced primary, or the present one if a restart has set it back. No comparison of GTIDs shows this loss,
