@@ -60,6 +60,22 @@ async def ended_recovery(suite: Suite, failed: LabInstance, *, within: float = 4
     return found
 
 
+async def ended_of_kind(
+    suite: Suite, kind: recovery_pb2.RecoveryKind.ValueType, failed: LabInstance
+) -> recovery_pb2.Recovery:
+    """Wait until the newest recovery of a kind at a server has ended, and return it."""
+
+    async def ended() -> recovery_pb2.Recovery | None:
+        for recovery in await suite.node(1).recoveries():
+            if (recovery.kind, recovery.instance) == (kind, failed.endpoint):
+                return recovery if recovery.HasField("end_time") else None
+        return None
+
+    recovery = await eventually(ended, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+    assert recovery is not None
+    return recovery
+
+
 async def fence_of(suite: Suite, former: LabInstance, *, within: float = 40.0) -> recovery_pb2.Recovery:
     """Wait for the end of the recovery that fences a former primary on its return; return it.
 

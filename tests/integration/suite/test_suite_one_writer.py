@@ -6,7 +6,6 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
-import grpc
 import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
@@ -14,7 +13,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import is_strict_in_force, source_of, writable
+from lab.nodes.outcome import ended_of_kind, is_strict_in_force, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import is_replicating, replicate
 from services.shared.registry.durability import NO_FALLBACK
@@ -31,20 +30,6 @@ def endpoint(instance: LabInstance) -> str:
 
 async def cluster_of(node: SuiteNode, instance: LabInstance) -> str:
     return (await node.instances())[instance.endpoint].cluster_id
-
-
-async def ended(suite: Suite, kind: recovery_pb2.RecoveryKind.ValueType, failed: LabInstance) -> recovery_pb2.Recovery:
-    """Wait until the newest recovery of a kind at a server has ended, and return it."""
-
-    async def found() -> recovery_pb2.Recovery | None:
-        for each in await suite.node(1).recoveries():
-            if (each.kind, each.instance) == (kind, failed.endpoint):
-                return each if each.HasField("end_time") else None
-        return None
-
-    recovery = await eventually(found, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-    assert recovery is not None
-    return recovery
 
 
 async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_left_over(
@@ -68,7 +53,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
 
         request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, successor=endpoint(r2))
         await node.recovery.StartSwitchover(request, timeout=20)
-        handed_over = await ended(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, r1)
+        handed_over = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, r1)
         assert handed_over.state == recovery_pb2.Recovery.STATE_SUCCEEDED, handed_over
         assert await writable(tuple(fleet)) == [r2]
         assert [await source_of(each) for each in (p, r1)] == [r2.endpoint, r2.endpoint]
@@ -81,7 +66,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
 
         await eventually(seen, within=10)
         r2.kill()
-        failed_over = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r2)
+        failed_over = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r2)
         assert failed_over.state == recovery_pb2.Recovery.STATE_SUCCEEDED, failed_over
         (successor,) = await writable((p, r1))
         assert successor.endpoint == failed_over.successor
@@ -97,7 +82,7 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         node = suite.node(1)
         request = recovery_pb2.StartSwitchoverRequest(cluster=await cluster_of(node, p), successor=endpoint(r1))
         await node.recovery.StartSwitchover(request, timeout=20)
-        await ended(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, p)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, p)
         assert await source_of(p) == r1.endpoint
         node.kill()  # Else it is fenced before anybody can write there.
         p.kill()
@@ -105,7 +90,7 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         await eventually(lambda: is_replicating(p), within=20)
         await p.execute("INSERT INTO app.writes (id) VALUES (1000000)")
         node.start()
-        fenced = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
         assert await writable(tuple(fleet)) == [r1]
         alone = fenced.extra.possibly_acknowledged or fenced.extra.unknown
@@ -126,7 +111,7 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         await eventually(
             only_the_published_one_takes_writes, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs
         )
-        restarted = await ended(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, r1)
+        restarted = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, r1)
         assert restarted.state == recovery_pb2.Recovery.STATE_SUCCEEDED, restarted
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000002)")
 
@@ -153,9 +138,9 @@ async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with
 
         await p.restart()  # Writable, and with the stock timeout of semi-sync.
 
-        fenced = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
-        await ended(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, p)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, p)
         assert int(await p.variable("rpl_semi_sync_master_timeout")) >= NO_FALLBACK / timedelta(milliseconds=1)
         await p.execute("INSERT INTO app.writes (id) VALUES (1000000)", timeout_s=30)
         assert await writable(tuple(fleet)) == [p]
@@ -183,8 +168,8 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000000)")
         await eventually(is_promoted, within=20)
         await p.restart()  # Writable, as it was deployed.
-        fenced = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
         assert await writable(tuple(fleet)) == [r1]
-        adopted = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        adopted = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         assert (adopted.state, adopted.successor) == (recovery_pb2.Recovery.STATE_SUCCEEDED, r1.endpoint), adopted

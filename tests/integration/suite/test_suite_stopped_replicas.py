@@ -12,8 +12,10 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator
+from lab.nodes.outcome import ended_of_kind
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
+from services.shared.registry.policy import WithoutObservers
 from tests.support.recovery.lab_world import insert
 
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
@@ -35,6 +37,11 @@ async def restart_without_replication(replica: LabInstance) -> None:
     replica.kill()
     await replica.shutdown()
     await replica.start("--read-only", "--skip-slave-start")
+
+
+async def lengthen_pause(replica: LabInstance, flavor: Flavor) -> None:
+    change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
+    await replica.execute("STOP REPLICA", f"CHANGE {change}_CONNECT_RETRY = 600", "START REPLICA")
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
@@ -84,10 +91,9 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
 
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(flavor: Flavor, tmp_path: Path) -> None:
-    change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor)
-        await r1.execute("STOP REPLICA", f"CHANGE {change}_CONNECT_RETRY = 600", "START REPLICA")
+        await lengthen_pause(r1, flavor)
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
             await suite.settled(fleet)
             operator = Operator(suite, fleet)
@@ -99,3 +105,21 @@ async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(fl
 
             await operator.run("resume {p}")
             await eventually(partial(is_replicating, r1), within=30, message=suite.logs)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
+        await lengthen_pause(r1, flavor)
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+            await suite.settled(fleet)
+            await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
+            p.kill()
+            await p.shutdown()
+            await p.start("--read-only")
+
+            reopening = await ended_of_kind(suite, pb.RECOVERY_KIND_RESTARTED_PRIMARY, p)
+
+            assert reopening.state == pb.Recovery.STATE_SUCCEEDED, reopening
+            assert await is_replicating(r1)

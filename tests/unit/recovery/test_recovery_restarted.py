@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from lab.eventually import eventually
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.reopen import plan_writable
 from services.shared.registry.policy import Policy
-from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor, ServerSettings
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
+from services.shared.topology.instance import Downtime, Instance
+from services.shared.topology.server import Flavor, SemiSync, ServerSettings
+from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, quiet, running
 from tests.support.recovery.topologies import (
+    CLUSTER,
+    NOW,
     PROCESS,
     READ,
     UNREADABLE,
@@ -125,3 +133,54 @@ def test_plan_says_what_a_restart_may_have_lost() -> None:
     assert planned(RESTARTED, **asked).loss.state is LossState.UNKNOWN
     refused = planned(replace(RESTARTED, read_only=False), **asked)
     assert refused.refusal is PlanRefusal.NOTHING_TO_DO
+
+
+WAITING = replace(
+    RESTARTED,
+    uptime=timedelta(seconds=5),
+    binlog_position=BinlogPosition("binlog.000002", 4),
+    semi_sync=SemiSync(source_enabled=True),
+)
+PAUSING = replica(
+    "b",
+    source=key("a"),
+    io_errno=2003,
+    read_position=BinlogPosition("binlog.000001", 900),
+    settings=ChannelSettings(connect_retry=timedelta(minutes=1)),
+    semi_sync=SemiSync(replica_enabled=True),
+)
+STOPPED = replace(PAUSING, channels=(replace(PAUSING.channels[0], io_state=ThreadState.OFF),))
+INTERRUPTED = Step(1, StepKind.RECONNECT, PAUSING.key, state=StepState.UNKNOWN)
+PAUSES: dict[str, tuple[Instance, Instance, dict[str, Any], bool]] = {
+    "commits would wait for it": (WAITING, PAUSING, {}, True),
+    "commits do not wait": (replace(WAITING, semi_sync=SemiSync()), PAUSING, {}, False),
+    "it does not acknowledge": (WAITING, replace(PAUSING, semi_sync=SemiSync()), {}, False),
+    "it is in downtime": (WAITING, replace(PAUSING, downtime=Downtime("ann", "test", NOW)), {}, False),
+    "the policy forbids it": (WAITING, PAUSING, {"policy": Policy(start_stopped_replication=False)}, False),
+    "an operator has stopped it": (WAITING, STOPPED, {}, False),
+    "a former leader has stopped it": (WAITING, STOPPED, {"steps": (INTERRUPTED,)}, True),
+    "a former leader has reconnected it": (
+        WAITING, PAUSING, {"steps": (replace(INTERRUPTED, state=StepState.DONE),)}, False,
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("source", "pausing", "facts", "reconnects"), PAUSES.values(), ids=PAUSES)
+def test_reopening_ends_the_pause_of_a_replica(
+    source: Instance, pausing: Instance, facts: dict[str, Any], reconnects: bool
+) -> None:
+    cluster = cluster_of(source, pausing, record=record_of(source, pausing), policy=facts.get("policy", Policy()))
+    situation = Situation(cluster, source.key, NOW, RecoveryKind.RESTARTED_PRIMARY, steps=facts.get("steps", ()))
+    plan = plan_writable(situation)
+    assert (plan.successor, hosts(plan, StepKind.RECONNECT)) == (source.key, ["b"] if reconnects else [])
+
+
+def test_failed_reconnection_does_not_keep_the_primary_read_only() -> None:
+    fleet = FakeFleet(WAITING, PAUSING)
+    fleet.dead.add(PAUSING.key)
+    recovery = Recovery("r-1", RecoveryKind.RESTARTED_PRIMARY, CLUSTER, WAITING.key, start_time=NOW, fencing_token=7)
+    machine = RecoveryMachine(recovery, cluster=cluster_of(record=record_of(WAITING, PAUSING)))
+    drive(machine, machine.start(fleet.snapshot(), NOW), Journal(recovery), fleet)
+    reconnection = machine.recovery.last_step(StepKind.RECONNECT)
+    assert reconnection is not None
+    assert (reconnection.state, machine.recovery.state) == (StepState.FAILED, RecoveryState.SUCCEEDED)

@@ -16,22 +16,27 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refused
-from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.procedures.run import Procedure, Run, Together
+from services.recovery.core.procedures.stopped_replica import reconnection
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.operations import SetReadOnly, SetSemiSync
+from services.shared.registry.durability import may_acknowledge
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
 
 
 def reopen(run: Run) -> Procedure[None]:
     """Make a read-only primary writable."""
     steps = _remaining_steps(run, StepKind.MAKE_WRITABLE)
     yield from stop_other_writers(run)
-    yield from in_order(run, steps)
+    if reconnections := [step for step in steps if step.kind is StepKind.RECONNECT]:
+        yield Together(reconnections)  # A replica that fails here connects at the end of its pause.
+    yield from in_order(run, [step for step in steps if step not in reconnections])
 
 
 def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
@@ -77,10 +82,28 @@ def plan_writable(situation: Situation) -> Plan:
         steps[:0] = _removal_of_channels(primary)
     if not steps:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"the writes of {primary.key} are closed")
+    steps[:0] = _reconnections(situation) if restarted else []
     steps += upstream_steps(primary, situation.cluster, is_primary=True, starts=restarted or is_owed)
     return situation.plan(
         primary.key, steps, _loss(primary).with_doubt(_doubt(situation)) if restarted else NO_PROMOTION
     )
+
+
+def _reconnections(situation: Situation) -> list[Step]:
+    """Return the steps that end the pauses of the replicas for which the first commits would wait.
+
+    They precede the opening, so the primary has nothing new to send, and a new leader finds them in its own plan.
+    """
+    primary, cluster = situation.primary, situation.cluster
+    if not (situation.policy.start_stopped_replication and primary.read_only and primary.semi_sync.source_enabled):
+        return []
+    return [
+        step
+        for replica in situation.direct_replicas
+        if cluster.role_of(replica.key) is Role.REPLICA and may_acknowledge(replica)
+        if not (silence(replica) or replica.downtime or replica.key in cluster.hands_off)
+        for step in reconnection(situation, replica)
+    ]
 
 
 def _removal_of_channels(primary: Instance) -> list[Step]:

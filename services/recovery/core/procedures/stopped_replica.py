@@ -14,7 +14,7 @@ from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.operations import StartReplica
 from services.recovery.core.steps.reconnect import reconnect_step
 from services.recovery.core.steps.sequences import channel_name
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
 
@@ -33,8 +33,8 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     """Plan the start of the situation's server. Nothing is undone: a further stop would look like an operator's."""
     replica = situation.primary
     record = situation.cluster.record_at(replica.key) or MemberRecord(replica.server_uuid, replica.key, Role.REPLICA)
-    if (source := _source_to_reconnect_to(situation)) is not None:
-        return situation.plan(source, [reconnect_step(replica, source)], NO_PROMOTION)
+    if steps := reconnection(situation, replica):
+        return situation.plan(replica.sources[0], steps, NO_PROMOTION)
     cause = stop_cause(record, replica)
     if cause is None or not replica.channels:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
@@ -47,12 +47,12 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     return situation.plan(channel.source, [step], NO_PROMOTION)
 
 
-def _source_to_reconnect_to(situation: Situation) -> InstanceKey | None:
-    """Return the source if the IO thread must be restarted: `START REPLICA` alone does not end its pause."""
-    replica = situation.primary
+def reconnection(situation: Situation, replica: Instance) -> list[Step]:
+    """Return the step that ends the pause of an IO thread whose source is back, if any; `START REPLICA` does not."""
     if not replica.sources:
-        return None
+        return []
     source = instance_of(situation.snapshot, replica.sources[0])
     # A former leader may have been lost between the stop and the start.
-    is_half_done = any(step.state is not StepState.DONE for step in situation.steps_on(replica, StepKind.RECONNECT))
-    return source.key if is_half_done or pauses_past_return(replica, source) else None
+    attempts = situation.steps_on(replica, StepKind.RECONNECT)
+    is_due = attempts[-1].state is not StepState.DONE if attempts else pauses_past_return(replica, source)
+    return [reconnect_step(replica, source.key)] if is_due else []
