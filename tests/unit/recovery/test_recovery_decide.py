@@ -780,6 +780,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": SWITCHED},
         Row.UNSERVED, RecoveryKind.REJOIN,
     ),
+    "an intermediate refuses its replica": (
+        (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": record_of(UP, A, B)},
+        Row.UNSERVED_BY_REPLICA, RecoveryKind.REJOIN,
+    ),
     "a replica restarts without its channel": (
         (UP, replace(DETACHED, **RESTARTED)), {}, Row.CHANNEL_LOST, RecoveryKind.REJOIN,
     ),

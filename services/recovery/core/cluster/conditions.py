@@ -299,6 +299,12 @@ def has_former_primary_as_source(member: Member, known: DecisionInput) -> bool:
     return any(source.key in member.sources and was_primary(source, known) for source in known.cluster.others)
 
 
+def has_intermediate_source(member: Member, known: DecisionInput) -> bool:
+    """Its only source is another `replica`, whose binary log a rebuild replaces; it is in no standby."""
+    is_free = len(member.sources) == 1 and not known.cluster.standby_of(member.key)
+    return is_free and _role_of_source(member, known) is Role.REPLICA
+
+
 def is_unserved(member: Member, _: DecisionInput) -> bool:
     """Its source has refused it, because it does not know its position, or has purged what it needs."""
     assert member.reading is not None

@@ -124,6 +124,7 @@ NOTES: Final[Sequence[Rule[Note]]] = (
         [it.is_unverified, it.is_unserved, it.primary_is_confirmed],
         do.mark_forked,
     ),
+    Rule(Row.UNSERVED_BY_REPLICA, REPLICA, RESPONDS, [it.is_unserved, it.has_intermediate_source], Role.LEFT),
     Rule(Row.REPLICA_CONFIRMED, REPLICAS, RESPONDS, [], do.confirm),
     Rule(Row.FIRST_CONFIRMED, PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
     Rule(Row.RESTART_CONFIRMED, PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),

@@ -69,6 +69,7 @@ class Row(enum.Enum):
     COPY_OUTDATED = enum.auto()
     RETURN_COMPARED = enum.auto()
     RETURN_REFUSED = enum.auto()
+    UNSERVED_BY_REPLICA = enum.auto()
     REPLICA_CONFIRMED = enum.auto()
     FIRST_CONFIRMED = enum.auto()
     RESTART_CONFIRMED = enum.auto()

@@ -107,16 +107,15 @@ def why_out_of_order(
     Args:
         inherited: See `ClusterRecord.inherited` and `would_skip`.
     """
+    rebuild = f"`primacy server rebuild {replica.key}`"
     if passed := written_past(replica, source):
-        return (
-            f"it has written past {passed} of {source.key}, and would skip it: `primacy server rebuild {replica.key}`"
-        )
+        return f"it has written past {passed} of {source.key}, and would skip it: {rebuild}"
     for endpoint, promoted_state in inherited.items():
         if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):
-            return (
-                f"{source.key} has logged transactions of a former primary after newer ones, and this server would"
-                f" skip some: `primacy server rebuild {replica.key}`"
-            )
+            risk = "transactions of a former primary after newer ones, and this server would skip some"
+            if source.state_before_writes is None:  # Discovery reads it at the first write, which a step may see first.
+                return f"{source.key} may have logged {risk}; if a later attempt is refused too, {rebuild}"
+            return f"{source.key} has logged {risk}: {rebuild}"
     return ""
 
 
