@@ -23,7 +23,7 @@ from services.analysis.core.progress import Progress
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
 from services.shared.advice.advice import NO_ADVICE, Advice
-from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
@@ -336,6 +336,8 @@ class ClusterView:
         if server.group is not None and server.group.state is GroupMemberState.ONLINE:
             return Unknown("a member of a group is ahead whenever it was read later")  # See `progress`.
         match compare(server, primary):
+            case Has(extra) if _may_have_written_since(primary, server, extra):
+                return Unknown(f"{primary.key} was read before {server.key}")
             case Has(extra):
                 return Has(written) if (written := self.without_imports(extra)) else Same()
             case comparison:
@@ -445,3 +447,11 @@ def _families(instances: Mapping[InstanceKey, Instance]) -> Iterator[Sequence[In
             ahead += related[at]
         if family:
             yield sorted(family, key=lambda instance: instance.key)
+
+
+def _may_have_written_since(primary: Instance, server: Instance, extra: GtidSet) -> bool:
+    """Return whether transactions may be those that a working primary sent to a server since its own last reading."""
+    primary_time, server_time = primary.reading.last_seen_time, server.reading.last_seen_time
+    is_older = primary_time is not None and server_time is not None and primary_time < server_time
+    is_working = primary.reading.last_check_valid and primary.writable and primary.setback is None
+    return is_older and is_working and not without_writer(extra, primary)

@@ -210,6 +210,8 @@ class NodeState:
             touched |= cluster_ids
             if before is None or after is None or not _fails_alike(before, after):
                 reshaped |= cluster_ids
+            if before is not None and after is not None and before.reading.has_failed:
+                self._note_return(after)
         self._versions.update(touched)
         self._repeated_failures.update(touched - reshaped)
         self._keep_previous_readings(changed)
@@ -217,6 +219,11 @@ class NodeState:
             self.previous_readings.pop(key, None)
         self._topology.change(changed, removed, revision=revision)
         self._topology.change_clusters(clusters, removed_clusters)
+
+    def _note_return(self, server: Instance) -> None:
+        """A server that responds again may end the wait of a failover, and the primary may have returned with it."""
+        if server.reading.last_check_valid and (seen_time := server.reading.last_seen_time) is not None:
+            self._gate_times[server.cluster_id] = max(seen_time, self._gate_times.get(server.cluster_id, seen_time))
 
     def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
         """Update the readings of unchanged instances, and return these; unknown instances are ignored."""
@@ -358,7 +365,7 @@ class NodeState:
         self.changed_times.update(dict.fromkeys(changed, utc_now()))
 
     def gate_time(self, cluster_id: str) -> datetime | None:
-        """Return when a downtime, pause, policy, setting or acknowledgement last changed a gate; None = not seen."""
+        """Return when a gate of a cluster last changed, or one of its servers returned; None = not seen."""
         return max(filter(None, map(self._gate_times.get, (_WHOLE, cluster_id))), default=None)
 
     def member_of_other(self, cluster_id: str, server_uuid: str) -> MemberRecord | None:

@@ -8,11 +8,11 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.servers.positions import channel_from, received, without, without_writer
+from services.recovery.core.servers.positions import channel_from, received, without
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
-from services.shared.mysql.extra_transactions import Has, compare
+from services.shared.mysql.extra_transactions import Has, compare, without_writer
 from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance

@@ -309,6 +309,13 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
     )
 
 
+def without_writer(transactions: GtidSet, server: Instance) -> GtidSet:
+    """Return the transactions that a server has not written itself."""
+    if isinstance(transactions, MariadbGtidSet):
+        return transactions.without_servers([server.server_id])
+    return transactions.without_uuids([server.server_uuid])
+
+
 def written_past(server: Instance, source: Instance) -> str:
     """Return the newest transactions of a source that a detached MariaDB server lacks, and has passed by own writes.
 

@@ -216,7 +216,7 @@ class DecisionInput:
     Attributes:
         findings: Those of its servers, the most urgent first.
         open: The procedure that is running.
-        gate_time: When an operator last changed a gate of the cluster; evidence of a failure must be newer.
+        gate_time: When a gate of the cluster last changed, or a server returned; evidence of a failure must be newer.
         is_drifting: The settings of its servers differ from its durability.
         has_replication_account: The settings of this node have one, for servers without a channel.
         other_record: Returns the member of another cluster that has a server UUID.

@@ -38,11 +38,18 @@ from services.recovery.core.servers.positions import (
     own_transactions,
     union,
     union_all,
-    without_writer,
 )
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
-from services.shared.mysql.extra_transactions import Comparison, Has, Unknown, compare, is_within, lost_own
+from services.shared.mysql.extra_transactions import (
+    Comparison,
+    Has,
+    Unknown,
+    compare,
+    is_within,
+    lost_own,
+    without_writer,
+)
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import (
     NO_FALLBACK,

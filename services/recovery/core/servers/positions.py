@@ -62,13 +62,6 @@ def without(transactions: GtidSet, known: GtidSet | None) -> GtidSet:
     return missing(transactions, known) if known is not None and type(known) is type(transactions) else transactions
 
 
-def without_writer(transactions: GtidSet, server: Instance) -> GtidSet:
-    """Return the transactions that a server has not written itself."""
-    if isinstance(transactions, MariadbGtidSet):
-        return transactions.without_servers([server.server_id])
-    return transactions.without_uuids([server.server_uuid])
-
-
 def empty_set(flavor: Flavor) -> GtidSet:
     return parse_gtid_set(flavor, "")
 
