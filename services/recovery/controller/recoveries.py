@@ -385,12 +385,10 @@ class Recoveries:
 
         Args:
             by: The more urgent recovery, as text.
-            promotes: Writes depend on it, so a rejoin or a rebuild is cancelled too: a copy may take hours.
-                Otherwise only topology changes are cancelled.
+            promotes: Writes depend on it: see `Recovery.gives_way`. Otherwise only topology changes are cancelled.
         """
         for runner in self._running.values():
-            gives_way = runner.recovery.change is not None or (promotes and runner.recovery.kind.attaches)
-            gives_way |= promotes and runner.recovery.kind.reconciles
+            gives_way = runner.recovery.change is not None or (promotes and runner.recovery.gives_way)
             if runner.recovery.cluster_id == cluster_id and gives_way:
                 runner.preempt(by)
 

@@ -28,7 +28,7 @@ from services.recovery.core.cluster.record import (
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.recovery.core.safety.durability import FOREVER
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
@@ -1040,6 +1040,25 @@ def decided_during_rebuild(deposed: Instance) -> Decision:
 def test_deposed_member_is_fenced_beside_a_procedure_unless_no_account_can_write(deposed: Instance) -> None:
     assert set(decided_during_rebuild(replace(deposed, super_read_only=False)).fences) == {A.key}
     assert not decided_during_rebuild(replace(deposed, super_read_only=True)).fences
+
+
+@pytest.mark.parametrize(
+    ("running", "is_cancelled"),
+    [
+        pytest.param(Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, successor=P), True, id="rebuild"),
+        pytest.param(Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P), True, id="switchover"),
+        pytest.param(
+            Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, steps=(Step(1, StepKind.BLOCK, P),)), False, id="blocked"
+        ),
+        pytest.param(Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P), False, id="failover"),
+    ],
+)
+def test_fence_of_the_primary_cancels_a_procedure_that_relies_on_it(running: Recovery, is_cancelled: bool) -> None:
+    set_back = replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
+    node = node_with(set_back, replica("a"), record=recorded())
+    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
+    decision = node.app.decisions.decision_for(CLUSTER)
+    assert (decision.cancels_repairs, decision.fences) == (([P], []) if is_cancelled else ([], [P]))
 
 
 def test_every_row_is_matched_by_a_case() -> None:

@@ -395,8 +395,7 @@ FORKED = replace(FORKED, members=tuple(replace(member, forked=member.endpoint ==
 FORMER_PRIMARIES: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "it has more": ([replica("a"), FULLER], REPLACED, True),
     "it has diverged": ([replica("a"), FULLER], recorded(diverged=FULLER), True),
-    "the replica has received it": ([replica("a", 110, executed=100), FULLER], REPLACED, False),
-    "the replica cannot be compared": ([replica("a", executed_gtid_set="?"), FULLER], REPLACED, True),
+    "the replica has it too": ([replica("a", 110), FULLER], REPLACED, False),
     "an operator has asked": ([replica("a"), FULLER], {**REPLACED, "automatic": False}, False),
     "it does not respond": ([replica("a"), silent(FULLER)], REPLACED, False),
     "it has a channel": ([replica("a"), replica("b", 110, source=A)], REPLACED, False),

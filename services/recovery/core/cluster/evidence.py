@@ -8,7 +8,13 @@ from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.safety.no_avoidable_loss import abandoned, is_fed, lost_in_setback, why_needs_adoption
+from services.recovery.core.safety.no_avoidable_loss import (
+    abandoned,
+    is_fed,
+    kept_by_replaced,
+    lost_in_setback,
+    unfiltered_original,
+)
 from services.recovery.core.servers.positions import (
     executed,
     parsed,
@@ -71,7 +77,7 @@ def witnesses(known: DecisionInput) -> list[Instance]:
 def manual_candidates(known: DecisionInput) -> list[Member]:
     """Return the members that only an operator can promote, if no replica responds that a failover could use."""
     cluster = known.cluster
-    responding = [member for member in cluster.responding if not _is_incomplete(member, known)]
+    responding = [member for member in cluster.responding if not _has_unfiltered_original(member, known)]
     # A requested failover can also use the replicas of a dead replica.
     sources = {known.primary.key, *(member.key for member in cluster.with_role(Role.REPLICA) if member.is_absent)}
     if any(not sources.isdisjoint(member.sources) for member in responding if not member.is_forked):
@@ -86,8 +92,17 @@ def manual_candidates(known: DecisionInput) -> list[Member]:
     ]
 
 
-def _is_incomplete(member: Member, known: DecisionInput) -> bool:
-    return member.reading is not None and bool(why_needs_adoption(known.situation(known.primary.key), member.reading))
+def _has_unfiltered_original(member: Member, known: DecisionInput) -> bool:
+    if member.reading is None or not known.cluster.is_filtered(member.reading):
+        return False
+    return unfiltered_original(known.situation(known.primary.key), member.reading) is not None
+
+
+def ahead_of_replicas(known: DecisionInput) -> list[Member]:
+    """Return the replaced primaries that have transactions of the primary which none of its replicas has executed."""
+    situation = known.situation(known.primary.key)
+    lacking = [kept_by_replaced(situation, replica) for replica in witnesses(known)]
+    return [member for member in known.cluster.responding if lacking and all(member.key in kept for kept in lacking)]
 
 
 # A promotion that is not published.

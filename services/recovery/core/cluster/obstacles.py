@@ -74,13 +74,10 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
 def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
     """Decide about a call while another procedure is open: a fence runs beside it, and an outage cancels it."""
     is_own = running.failed == action.server and running.kind is action.kind
-    is_due = (
-        instance_of(known.cluster.snapshot, action.server).admits_writes
-        if action.is_fence
-        else not is_own and _is_more_urgent(action, running, known)
-    )
-    if is_due and obstacle_of(action, known) is None:
-        (decision.fences if action.is_fence else decision.cancels_repairs).append(action.server)
+    cancels = not is_own and _is_more_urgent(action, running, known)
+    fences = action.is_fence and instance_of(known.cluster.snapshot, action.server).admits_writes
+    if (cancels or fences) and obstacle_of(action, known) is None:
+        (decision.cancels_repairs if cancels else decision.fences).append(action.server)
     if action.is_reported:
         blocked = _blocker(action, known)
         is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
@@ -94,16 +91,18 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
 def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
     """Return whether writes depend on a call more than on the open procedure."""
     primary = known.cluster.primary
-    if not (running.kind.attaches or running.kind.reconciles or running.kind is RecoveryKind.TOPOLOGY_CHANGE):
+    if not running.gives_way:
         return False
     if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
         awaited = awaited_servers(known.situation(primary.key))
         return action.server != running.failed and any(server.key == action.server for server in awaited)
     if action.kind is None or action.kind.counts_as_promotion:
         return action.kind is not None
-    is_repaired_by_hand = running.change is not None and running.failed == action.server
+    if primary is None or action.server != primary.key or (running.change and running.failed == action.server):
+        return False
+    # No procedure fences the primary that it relies on. A switchover makes it read-only on purpose.
     repairs = (RecoveryKind.RECONNECT, RecoveryKind.READ_ONLY_PRIMARY, RecoveryKind.RESTARTED_PRIMARY)
-    return primary is not None and action.server == primary.key and action.kind in repairs and not is_repaired_by_hand
+    return action.is_fence or (action.kind in repairs and running.kind is not RecoveryKind.SWITCHOVER)
 
 
 def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, decision: Decision) -> None:

@@ -233,7 +233,14 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
         return of_refusal(known, action, plan).advice
     if action.row is Row.ADOPT and attempt.requested_successor != action.target:  # That attempt met a second writer.
         return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
-    return blocked.advice
+    return _of_replaced_primaries(known, action) | blocked.advice  # The dry run assumes that a rescue succeeds.
+
+
+def _of_replaced_primaries(known: DecisionInput, action: Action) -> Advice:
+    """Return how to keep what only a replaced primary has of a failed one; nothing if there is no such server."""
+    primary, is_failover = known.cluster.primary, action.kind is not None and action.kind.counts_as_promotion
+    holders = evidence.ahead_of_replicas(known) if is_failover and primary and primary.key == action.server else []
+    return of_missing_replica(known, holders)[1] if holders else NO_ADVICE
 
 
 def _of_loss(known: DecisionInput, action: Action) -> Advice:
@@ -308,7 +315,7 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     if _why_loss_refused(plan):
         reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
-    if advice := _of_standby(known, action, plan):
+    if advice := _of_standby(known, action, plan) or _of_replaced_primaries(known, action):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
     if plan.refusal is PlanRefusal.NOT_ENABLED:

@@ -238,6 +238,13 @@ class Recovery:
         return bool(self.maybe_promoted) or self.is_done(StepKind.PROMOTE) or self.is_done(StepKind.ATTACH)
 
     @property
+    def gives_way(self) -> bool:
+        """Whether it is cancelled for a recovery on which writes depend; a switchover only until it blocks them."""
+        if self.kind is RecoveryKind.SWITCHOVER:
+            return self.last_step(StepKind.BLOCK) is None
+        return self.kind.attaches or self.kind.reconciles or self.kind is RecoveryKind.TOPOLOGY_CHANGE
+
+    @property
     def begun_copy(self) -> Step | None:
         """The newest copy of a rebuild that may have deleted data; a skipped one has not."""
         copies = (step for step in reversed(self.steps) if step.kind is StepKind.COPY)

@@ -72,25 +72,22 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
         is_witness = member.reading.last_check_valid and not cluster.is_forked(member)
         if is_witness and (lost := lost_in_setback(cluster.record_at(target.key), target, member)):
             return f"{member.key} has {lost}, which {target.key} has lost"
-    return why_needs_adoption(situation, target) if allowed is not None and situation.automatic else ""
-
-
-def why_needs_adoption(situation: Situation, replica: Instance) -> str:
-    """Return which server has rows that a replica can fetch from no donor; empty = none.
-
-    An operator can keep these rows by adopting that server, so no automatic failover gives them up.
-    """
-    if (original := _unfiltered_original(situation, replica)) is not None:
-        return f"{original} has the changes that replication filters have excluded on {replica.key}"
-    cluster = situation.cluster
-    for key in sorted(cluster.replaced - cluster.copying - {situation.failed}):
-        former = instance_of(situation.snapshot, key)
-        if former.channels or cluster.is_forked(former):
-            continue
-        has = received(replica, read_from(replica, situation.failed))
-        if lacking := abandoned(situation, replace(replica, executed_gtid_set=str(has or ""))).get(key):
-            return f"the replaced primary {key} has {lacking}, which {replica.key} lacks"
+    if allowed is None or not situation.automatic:
+        return ""
+    # An operator can keep these rows by adopting that server, so no automatic failover gives them up.
+    if (original := unfiltered_original(situation, target)) is not None:
+        return f"{original} has the changes that replication filters have excluded on {target.key}"
+    if kept := kept_by_replaced(situation, target):
+        return f"the replaced primary {min(kept)} has {kept[min(kept)]}, which {target.key} lacks"
     return ""
+
+
+def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKey, GtidSet]:
+    """Return the part of `abandoned` that replaced primaries have. Without a channel, they are no donors."""
+    cluster = situation.cluster
+    formers = (instance_of(situation.snapshot, key) for key in cluster.replaced - cluster.copying - {situation.failed})
+    detached = {former.key for former in formers if not (former.channels or cluster.is_forked(former))}
+    return {holder: lacking for holder, lacking in abandoned(situation, replica).items() if holder in detached}
 
 
 def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
@@ -115,7 +112,7 @@ def is_fed(replica: Instance, primary: Instance) -> bool:
     return is_receiving(replica, primary.key) and not is_stale
 
 
-def _unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
+def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
     """Return a server that has all transactions of a filtered replica, and so has more of their rows.
 
     It is a replaced primary, or the present one if a restart has set it back. No comparison of GTIDs shows this loss,
