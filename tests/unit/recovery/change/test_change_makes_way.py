@@ -51,7 +51,7 @@ async def test_change_by_hand_turns_back_when_the_primary_dies() -> None:
 async def test_rejoin_turns_back_when_the_primary_dies_and_would_be_replaced(downtimed: bool) -> None:
     """Copying the data of a former primary may take hours, in which the cluster would have no primary."""
     a = replica("a", 100, read_only=False, channels=())
-    followers = [replica(name, 90, source=key("a"), io_state=ThreadState.ON) for name in "bc"]
+    followers = [replica(name, 100, source=key("a"), io_state=ThreadState.ON) for name in "bc"]
     former = primary(reading=READ, read_only=True, super_read_only=True)
     fleet = FakeFleet(former, a, *followers)
     node = Node(fleet)
