@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.step import StepState
+from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (
     ChangeSource,
@@ -28,6 +29,7 @@ from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.process import has_restarted
 
 _EVENTS_S: Final = 0.1
 """Time for scheduled events before applications are told of the new primary; an application can have thousands."""
@@ -48,6 +50,9 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
         work.send_all(switches)
         admit_writes(work)
         return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
+    # The guards have judged its former process. Without a channel, an earlier attempt has already promoted it.
+    if state.channels and has_restarted(work.instance, state) and not flushes_each_commit(work.instance):
+        return work.failed("it has just restarted, and may have lost transactions: it does not flush each commit")
     rest = _channel_operations(work, state)
     work.session.unpromoted = state.read_only is True
     work.send_all(switches, (*writable, *rest), then_read=_BEFORE_WRITES)
