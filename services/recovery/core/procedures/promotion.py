@@ -15,6 +15,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.closed_writes import keeping_closed
 from services.recovery.core.safety.durability import before_writes, desired, enforced
+from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.recovery.core.servers.positions import executed, received, without
 from services.recovery.core.steps import sequences
@@ -310,6 +311,8 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timed
         )
     )
     _record_errant(run, verified)
+    if run.recovery.loss is not None:  # Every proof is about the process that was chosen.
+        run.update(loss=run.recovery.loss.with_doubt(why_crash_may_lose(run.recovery, run.successor)))
     must_commit = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.cluster.is_closed
     if verified.done and must_commit and before_writes(run.situation(), run.successor):
         # A connected replica may still not acknowledge, and no timeout would end that wait.

@@ -78,7 +78,7 @@ def switchover(run: Run) -> Procedure[None]:
         if run.recovery.last_step(StepKind.BLOCK) is None:
             yield from release_commits(run)
         raise
-    if doubt := why_crash_may_lose(run.recovery, (run.old_primary, run.successor)):
+    if doubt := why_crash_may_lose(run.recovery, run.old_primary):
         run.update(loss=Loss(LossState.UNKNOWN, "", doubt).with_doubt_of(run.recovery.loss))
     record_outage(run, held_up=(yield from complete_promotion(run, promoted)))
 

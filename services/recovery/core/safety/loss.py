@@ -359,11 +359,10 @@ def _why_unproven(situation: Situation) -> str:
     return ""
 
 
-def why_crash_may_lose(recovery: Recovery, servers: Iterable[Instance]) -> str:
-    """Return which of these servers may have lost transactions in a restart since a recovery began; empty = none."""
-    for server in servers:
-        if recovery.start_time and started_after(server, recovery.start_time) and not flushes_each_commit(server):
-            return f"{server.key} has restarted meanwhile, and is not known to flush each commit"
+def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:
+    """Return why a server may have lost transactions in a restart since a recovery began; empty = it has not."""
+    if recovery.start_time and started_after(server, recovery.start_time) and not flushes_each_commit(server):
+        return f"{server.key} has restarted meanwhile, and is not known to flush each commit"
     return ""
 
 
