@@ -13,10 +13,9 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
-from lab.nodes.outcome import writable
+from lab.nodes.outcome import ended_of_kind, writable
 from lab.replication import is_replicating, switch_gtid_off
 from services.shared.topology.server import Flavor
-from tests.integration.suite.test_suite_one_writer import ended
 from tests.integration.suite.test_suite_roles import remedy
 from tests.support.recovery.lab_world import insert, rows
 
@@ -47,13 +46,13 @@ async def test_primary_is_reopened_after_a_switchover_that_could_not_roll_back(l
         await eventually(partial(is_read_only, p), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
         p.stop()
 
-        switchover = await ended(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, p)
+        switchover = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_SWITCHOVER, p)
         assert f"{p.endpoint} could not be rolled back" in switchover.error
         assert "lacks" not in switchover.error
         p.resume()
         a.resume()
 
-        reopening = await ended(suite, recovery_pb2.RECOVERY_KIND_READ_ONLY_PRIMARY, p)
+        reopening = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_READ_ONLY_PRIMARY, p)
         assert reopening.state == recovery_pb2.Recovery.STATE_SUCCEEDED, reopening
         await p.execute("INSERT INTO app.writes (id) VALUES (2)", account=account)
         await fleet.caught_up()

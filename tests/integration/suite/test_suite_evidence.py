@@ -19,12 +19,12 @@ from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.operator import Operator
-from lab.nodes.outcome import source_of, writable
+from lab.nodes.outcome import ended_of_kind, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import replicate
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
-from tests.integration.suite.test_suite_one_writer import cluster_of, ended, endpoint
+from tests.integration.suite.test_suite_one_writer import cluster_of, endpoint
 from tests.support.recovery.writers import writers
 
 pytestmark = pytest.mark.timeout(180)
@@ -63,9 +63,9 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
 
         await suite.set_policy(rejoin_automatically=False)
         p.kill()
-        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         await p.start("--read-only=ON")
-        await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
 
         async def have_succeeded(count: int) -> bool:
             states = [record.state for record in await node.recoveries()]
@@ -114,7 +114,7 @@ async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
         assert not await node.recoveries()
 
         p.kill()
-        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         assert await writable([r1]) == [r1]
 
 
@@ -126,7 +126,7 @@ async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab
     async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
         await suite.settled(fleet)
         other.kill()
-        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, other)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, other)
 
         p.kill()
 
@@ -218,6 +218,6 @@ async def test_lagging_former_primary_that_is_promoted_by_hand_during_the_outage
 
         await run("setting set recoveries on --reason test")
 
-        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r1)
+        failover = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r1)
         assert p.endpoint in await node.primaries(), failover
         assert failover.loss.gtid_set

@@ -10,8 +10,8 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Lab
 from lab.eventually import eventually
+from lab.nodes.outcome import ended_of_kind
 from lab.nodes.suite import Suite
-from tests.integration.suite.test_suite_one_writer import ended
 
 pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
 
@@ -27,6 +27,6 @@ async def test_hook_of_a_switchover_receives_dead_master_and_may_outlast_its_hol
             pb.StartSwitchoverRequest(cluster=fleet.primary.endpoint), timeout=20
         )
         await eventually(output.exists, within=90, message=suite.logs)
-        switchover = await ended(suite, pb.RECOVERY_KIND_SWITCHOVER, fleet.primary)
+        switchover = await ended_of_kind(suite, pb.RECOVERY_KIND_SWITCHOVER, fleet.primary)
         assert switchover.state == pb.Recovery.STATE_SUCCEEDED, switchover
         assert output.read_text() == "DeadMaster graceful-master-takeover\n"
