@@ -74,7 +74,8 @@ class Writers:
         lacking = cluster.lacking_on(primary)
         if lacking and self._truth.watch.duration_s(("managed", primary)) < 0:
             written = {row for row in primary.data.rows & cluster.writes.keys() if row > max(lacking)}
-            if all(member.data.rows & written for member in cluster.members if member.data.rows & lacking):
+            holders = [member for member in cluster.members if member.data.rows & lacking]
+            if holders and all(holder.data.rows & written for holder in holders):
                 self._forked_rows |= lacking
         return lacking - self._forked_rows
 
