@@ -144,7 +144,8 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
             hung, killed = end_of(steps[hanging]), end_of(steps["post_take_primary/hangs"])
             assert datetime.now(UTC).replace(tzinfo=None) - age < hung, "writes went on while a store was hanging"
             assert steps[hanging].elapsed.ToTimedelta() > timedelta(seconds=1)
-            assert ends[pb.STEP_KIND_VERIFY] < min(hung, killed), "nothing waited for what hangs"
+            (verify,) = (step for step in recovery.steps if step.kind == pb.STEP_KIND_VERIFY)
+            assert verify.start_time.ToDatetime() < min(hung, killed), "the last step did not wait for what hangs"
 
             await says(store, key, successor.endpoint, epoch="2")
             lines = [line.split() for line in notes.read_text().splitlines()]
