@@ -385,11 +385,11 @@ class Recoveries:
 
         Args:
             by: The more urgent recovery, as text.
-            promotes: Writes depend on it: see `Recovery.gives_way`. Otherwise only topology changes are cancelled.
+            promotes: Writes depend on it: see `Recovery.is_preemptible`. Otherwise only topology changes are cancelled.
         """
         for runner in self._running.values():
-            gives_way = runner.recovery.change is not None or (promotes and runner.recovery.gives_way)
-            if runner.recovery.cluster_id == cluster_id and gives_way:
+            is_less_urgent = runner.recovery.change is not None or (promotes and runner.recovery.is_preemptible)
+            if runner.recovery.cluster_id == cluster_id and is_less_urgent:
                 runner.preempt(by)
 
     def note_return(self, instance: Instance) -> None:

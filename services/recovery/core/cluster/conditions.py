@@ -300,7 +300,7 @@ def has_former_primary_as_source(member: Member, known: DecisionInput) -> bool:
 
 
 def has_intermediate_source(member: Member, known: DecisionInput) -> bool:
-    """Its only source is another `replica`, whose binary log a rebuild replaces; it is in no standby."""
+    """Its only source is another `replica`, and it is in no standby."""
     is_free = len(member.sources) == 1 and not known.cluster.standby_of(member.key)
     return is_free and _role_of_source(member, known) is Role.REPLICA
 

@@ -285,7 +285,7 @@ class Decision:
         procedure: The one to start. It was chosen with the notes, so they are written with its registration.
         fences: Servers that the open procedure must fence.
         cancels_changes: Servers with a finding for which an open topology change is cancelled.
-        cancels_repairs: Servers for which any open procedure that gives way is cancelled.
+        cancels_repairs: Servers for which any preemptible open procedure is cancelled.
         upstreams: The upstreams to record; None = unchanged.
         is_settled: The decision stays empty until the record, the registry or more than a position changes.
     """

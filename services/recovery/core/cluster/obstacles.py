@@ -91,7 +91,7 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
 def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
     """Return whether writes depend on a call more than on the open procedure."""
     primary = known.cluster.primary
-    if not running.gives_way:
+    if not running.is_preemptible:
         return False
     if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
         awaited = awaited_servers(known.situation(primary.key))

@@ -238,7 +238,7 @@ class Recovery:
         return bool(self.maybe_promoted) or self.is_done(StepKind.PROMOTE) or self.is_done(StepKind.ATTACH)
 
     @property
-    def gives_way(self) -> bool:
+    def is_preemptible(self) -> bool:
         """Whether it is cancelled for a recovery on which writes depend; a switchover only until it blocks them."""
         if self.kind is RecoveryKind.SWITCHOVER:
             return self.last_step(StepKind.BLOCK) is None

@@ -48,7 +48,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
 
 
 def reconnection(situation: Situation, replica: Instance) -> list[Step]:
-    """Return the step that ends the pause of an IO thread whose source is back, if any; `START REPLICA` does not."""
+    """Return the step that reconnects a pausing IO thread to a restarted source, if any; `START REPLICA` does not."""
     if not replica.sources:
         return []
     source = instance_of(situation.snapshot, replica.sources[0])

@@ -86,8 +86,8 @@ def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKe
     """Return the part of `abandoned` that replaced primaries have. Without a channel, they are no donors."""
     cluster = situation.cluster
     formers = (instance_of(situation.snapshot, key) for key in cluster.replaced - cluster.copying - {situation.failed})
-    detached = {former.key for former in formers if not (former.channels or cluster.is_forked(former))}
-    return {holder: lacking for holder, lacking in abandoned(situation, replica).items() if holder in detached}
+    detached = (former.key for former in formers if not (former.channels or cluster.is_forked(former)))
+    return {key: lacking for key in detached if (lacking := abandoned(situation, replica).get(key))}
 
 
 def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
