@@ -11,8 +11,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
-from services.recovery.core.cluster import classify, decide
+from services.recovery.core.cluster import classify
 from services.recovery.core.cluster.classify import State
+from services.recovery.core.decision import decide
 from services.shared.topology.role import Role
 
 ROLES_PAGE: Final = Path(__file__).parents[1] / "concepts" / "roles.md"

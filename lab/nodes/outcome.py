@@ -81,7 +81,7 @@ async def fence_of(suite: Suite, former: LabInstance, *, within: float = 40.0) -
 
     If discovery first reads the server after its lock-out, the fence is the first step of a rejoin.
     """
-    kinds = (recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, recovery_pb2.RECOVERY_KIND_REJOIN)
+    kinds = (recovery_pb2.RECOVERY_KIND_FENCE, recovery_pb2.RECOVERY_KIND_REJOIN)
 
     async def ended() -> list[recovery_pb2.Recovery]:
         own = (recovery for recovery in await suite.running[0].recoveries() if recovery.instance == former.endpoint)

@@ -81,7 +81,7 @@ _CONSEQUENCES: Final[Mapping[int, Consequences]] = {
     recovery_pb2.RECOVERY_KIND_FORCED_FAILOVER: Consequences.REPLACED,
     recovery_pb2.RECOVERY_KIND_FORCED_TAKEOVER: Consequences.REPLACED,
     recovery_pb2.RECOVERY_KIND_SWITCHOVER: Consequences.REPLACED,
-    recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY: Consequences.FENCED,
+    recovery_pb2.RECOVERY_KIND_FENCE: Consequences.FENCED,
     recovery_pb2.RECOVERY_KIND_REJOIN: Consequences.REJOINED,
     recovery_pb2.RECOVERY_KIND_REBUILD: Consequences.REJOINED,
 }

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from services.analysis.core.rules import RULES
-from services.recovery.core.cluster.decision import Row
+from services.recovery.core.decision.decision import Row
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.safety.single_writer import Waiver
@@ -43,7 +43,7 @@ class Coverage:
         for waiver in Waiver:
             if any(waiver.value in text for text in recovery.waivers):
                 self.count("waivers", waiver.name.lower())
-        if recovery.loss is not None and recovery.kind.begins_with_freeze and recovery.state.promoted:
+        if recovery.loss is not None and recovery.kind.begins_with_freeze and recovery.state.succeeded:
             self.count("claims", recovery.loss.state.value)
 
     def lines(self) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import replace
 
-from services.recovery.core.cluster.decision import Row
+from services.recovery.core.decision.decision import Row
 from services.recovery.core.model.step import StepKind
 from tests.simulation.checker.tally import Help
 from tests.simulation.rounds import Outcome, play

@@ -181,7 +181,7 @@ _OF_A_SECOND_READER: Final = (
     Mutant(
         "failed-attempt-counts-as-flapping",
         f"{_CORE}.cluster.earlier_recoveries:_too_recent",
-        " or not recovery.state.promoted",
+        " or not recovery.state.succeeded",
         "",
     ),
 )

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from services.recovery.core.cluster.earlier_recoveries import MOST_STARTS
+from services.recovery.core.decision.earlier_recoveries import MOST_STARTS
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Agents, Fault

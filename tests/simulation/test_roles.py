@@ -16,7 +16,7 @@ from lab.topology import InstanceSpec
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import NO_BLOCK
-from services.recovery.core.cluster.decision import Row
+from services.recovery.core.decision.decision import Row
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.steps.operations import SetOfflineMode
@@ -169,7 +169,7 @@ async def former_primary_becomes_the_primary_of_another_cluster(fleet: Fleet) ->
     await wait(fleet, 10)
 
     assert (fleet.clusters[1].published, p.variables.read_only) == (p, False)
-    assert (roles(fleet), recoveries(fleet, RecoveryKind.FORMER_PRIMARY)) == ({"r1": "primary", "r2": "replica"}, [])
+    assert (roles(fleet), recoveries(fleet, RecoveryKind.FENCE)) == ({"r1": "primary", "r2": "replica"}, [])
 
 
 @case(WRITABLE, Row.PROMOTED_BY_HAND, Row.BESIDE_RIVAL, Row.ADOPT)
@@ -242,7 +242,7 @@ async def record_outlasts_the_journal(fleet: Fleet) -> None:
     p.start()
     await wait(fleet, 10)
     assert (roles(fleet)["p"], roles(fleet)["n3"]) == ("diverged", "copying")
-    errant = recoveries(fleet, RecoveryKind.FORMER_PRIMARY)[-1].extra
+    errant = recoveries(fleet, RecoveryKind.FENCE)[-1].extra
     assert errant is not None
     assert errant.never_acknowledged, errant
     assert errant.harmless, errant
@@ -381,7 +381,7 @@ async def _let_primary_return_diverged(fleet: Fleet) -> None:
 async def diverged_server_is_fenced_once_after_a_restart(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
     await _let_primary_return_diverged(fleet)
-    fence_count = len(recoveries(fleet, RecoveryKind.FORMER_PRIMARY))
+    fence_count = len(recoveries(fleet, RecoveryKind.FENCE))
 
     await inject(fleet, Action.KILL, p, 1)
     await wait(fleet, 6)
@@ -389,7 +389,7 @@ async def diverged_server_is_fenced_once_after_a_restart(fleet: Fleet) -> None:
 
     p.variables.tx_read_only = False  # For a repair by hand.
     await wait(fleet, 6)
-    assert len(recoveries(fleet, RecoveryKind.FORMER_PRIMARY)) == fence_count + 1
+    assert len(recoveries(fleet, RecoveryKind.FENCE)) == fence_count + 1
 
 
 @case(READ_ONLY, Row.FENCE_LIFTED, Row.STRANDED)

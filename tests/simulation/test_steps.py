@@ -44,7 +44,7 @@ def test_a_fence_binds_clients_that_override_tx_read_only() -> None:
     outcome = played(OVERRIDING, kill, has_stale_clients=True, overriding_s=20, last_pause_s=30)
 
     assert not outcome.violations, outcome.report()
-    assert outcome.report().count("former_primary of p.dc1") <= 1, outcome.report()
+    assert outcome.report().count("fence of p.dc1") <= 1, outcome.report()
 
 
 def test_a_switchover_loses_no_write_of_clients_that_override_tx_read_only() -> None:

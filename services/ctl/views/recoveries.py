@@ -299,7 +299,7 @@ _SUMMARIES: Final = {
     pb.RECOVERY_KIND_REWIND: "rewind {failed}, unacknowledged transactions cut",
     pb.RECOVERY_KIND_REJOIN: "rejoin {failed} below {successor}",
     pb.RECOVERY_KIND_REBUILD: "rebuild {failed} below {successor}",
-    pb.RECOVERY_KIND_FORMER_PRIMARY: "fence {failed}, made read-only",
+    pb.RECOVERY_KIND_FENCE: "fence {failed}, made read-only",
     pb.RECOVERY_KIND_DEAD_INTERMEDIATE: _MOVED,
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVED,
     pb.RECOVERY_KIND_RECONNECT: "replicas of {failed} reconnected",

@@ -20,8 +20,8 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.cluster.gates import forbidden_by
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
+from services.recovery.core.decision.gates import forbidden_by
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.errors import (
     AntiFlapping,
@@ -145,7 +145,7 @@ class ConsensusClient:
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
             data=_data(recovery),
-            successful=recovery.state.promoted and recovery.counts_as_promotion,
+            successful=recovery.state.succeeded and recovery.counts_as_promotion,
             notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.CloseRecovery(request, **_within()))

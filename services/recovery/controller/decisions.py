@@ -12,13 +12,13 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
-from services.recovery.core.cluster.advice import Problem, advise, rejoining
-from services.recovery.core.cluster.decide import decide, first_members
-from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.cluster.gates import gate_states, gates_of
+from services.recovery.core.advice.advice import Problem, advise, rejoining
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
-from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision.decide import decide, first_members
+from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.decision.gates import gate_states, gates_of
+from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint
@@ -92,7 +92,7 @@ class Decisions:
         changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed)))
 
-    def _known_about(self, cluster_id: str, *, is_drifting: bool = False) -> DecisionInput:
+    def _known_about(self, cluster_id: str, *, durability_differs: bool = False) -> DecisionInput:
         state, policies = self._state, self._node.policies
         running = state.open_record(cluster_id)
         return DecisionInput(
@@ -101,7 +101,7 @@ class Decisions:
             running.recovery if running is not None else None,
             utc_now(),
             state.gate_time(cluster_id),
-            is_drifting,
+            durability_differs,
             self._node.has_replication_account,
             other_record=partial(state.member_of_other, cluster_id),
             policy_of=partial(policies.policy, cluster_id),
@@ -137,9 +137,9 @@ class Decisions:
             log.exception("recovery.not_decided", extra={"cluster": record.cluster_id})
             return list(record.members)
 
-    def decision_for(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
+    def decision_for(self, cluster_id: str, *, durability_differs: bool = False) -> Decision:
         self.count += 1
-        state, known = self._state, self._known_about(cluster_id, is_drifting=is_drifting)
+        state, known = self._state, self._known_about(cluster_id, durability_differs=durability_differs)
         try:
             decision = decide(known)
         except Exception:  # What one server reports must not end the recoveries of other clusters.

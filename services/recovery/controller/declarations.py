@@ -1,4 +1,4 @@
-"""Carries out what operators declare about clusters; the rules are in `core/cluster/declarations.py`."""
+"""Carries out what operators declare about clusters; the rules are in `core/decision/declarations.py`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Final
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
-from services.recovery.core.cluster import declarations, standby_declarations
-from services.recovery.core.cluster.declarations import Declaration
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.core.cluster.situation import instance_of
-from services.recovery.core.cluster.standbys import Standby, servers_in, standbys_of, tops_of
+from services.recovery.core.decision import declarations, standby_declarations
+from services.recovery.core.decision.declarations import Declaration
+from services.recovery.core.decision.standbys import Standby, servers_in, standbys_of, tops_of
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
@@ -126,7 +126,7 @@ class Declarations:
             for rival in rivals:
                 request = ChangeRequest(ChangeKind.SET_READ_ONLY, rival, keep_open=True, owner=owner)
                 change = await self._app.requests.change(request)
-                if not change.state.promoted:
+                if not change.state.succeeded:
                     raise DeclarationRefused(f"{rival} could not be made read-only: {change.error}")
                 stopped.append(rival)
             return await attempt()  # Only readings from after the last write show the whole loss.
@@ -307,7 +307,7 @@ class Declarations:
 
     async def _change(self, request: ChangeRequest) -> None:
         change = await self._app.requests.change(request)
-        if not change.state.promoted:
+        if not change.state.succeeded:
             raise DeclarationRefused(f"{request.instance} could not be changed: {change.error}")
 
     async def _attach(self, key: InstanceKey, record: ClusterRecord, owner: str) -> str:

@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Final, NoReturn
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.detections import Detections, detection_call
+from services.recovery.core.decision.detections import Detections, detection_call
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import Hook, HookOutcome, HookPoint

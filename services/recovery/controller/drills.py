@@ -85,4 +85,4 @@ class Drills:
             return f"it was refused: {refusal}"
         async for _, state in self._app.archive.watch(recovery.recovery_id):
             recovery = state or recovery
-        return recovery.routing_error[:1000] if recovery.state.promoted else f"it failed: {recovery.error[:1000]}"
+        return recovery.routing_error[:1000] if recovery.state.succeeded else f"it failed: {recovery.error[:1000]}"

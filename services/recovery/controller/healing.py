@@ -1,4 +1,4 @@
-"""Acknowledges promotions from which their cluster has healed; the rule is in `core/cluster/healing.py`."""
+"""Acknowledges promotions from which their cluster has healed; the rule is in `core/decision/healing.py`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 
 from services.recovery.controller.healthy_time import healthy_since
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.healing import HEALED_REASON, healed_promotions
+from services.recovery.core.decision.healing import HEALED_REASON, healed_promotions
 from services.recovery.core.model.recovery import RecoverySelection
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError

@@ -27,19 +27,19 @@ from services.recovery.controller.policy import OperatorActions
 from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
 from services.recovery.controller.requests import Requests
 from services.recovery.controller.state import RecoveryQueries
-from services.recovery.core.cluster.attempts import Attempt, Attempts
-from services.recovery.core.cluster.decision import Decision, Row, Wait
-from services.recovery.core.cluster.directory import (
+from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.decision.attempts import Attempt, Attempts
+from services.recovery.core.decision.decision import Decision, Row, Wait
+from services.recovery.core.decision.directory import (
     UnpublishedNotes,
     why_unpublished,
 )
-from services.recovery.core.cluster.earlier_recoveries import (
+from services.recovery.core.decision.earlier_recoveries import (
     promotes,
 )
-from services.recovery.core.cluster.gates import closed_gates, gates_of, passed_gates
-from services.recovery.core.cluster.notes import notes_of_publication
-from services.recovery.core.cluster.record import ClusterRecord
-from services.recovery.core.cluster.registry_gates import Closed, GateContext
+from services.recovery.core.decision.gates import closed_gates, gates_of, passed_gates
+from services.recovery.core.decision.notes import notes_of_publication
+from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import RecoveryKind
@@ -221,7 +221,7 @@ class RecoveryApp:
         self._consider_soon()
 
     def _report_drift(self, cluster_id: str) -> bool:
-        decision = self.decisions.decision_for(cluster_id, is_drifting=True)
+        decision = self.decisions.decision_for(cluster_id, durability_differs=True)
         is_due = decision.procedure is not None and decision.procedure.kind is RecoveryKind.RECONCILE
         return is_due and self.node.may_act and self._carry_out(cluster_id, decision)
 

@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.cluster.record import ClusterRecord
+from services.recovery.core.decision.decision import Action, Row
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState

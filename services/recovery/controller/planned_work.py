@@ -282,7 +282,7 @@ class PlannedWorkRequests:
             if own.open:
                 return ""
             switchover = own.recovery
-            if switchover.state.promoted:
+            if switchover.state.succeeded:
                 but = switchover.routing_error and f", but {switchover.routing_error}"
                 return f"{switchover.successor} has replaced {key} as the primary{but}"
             return f"the switchover failed: {switchover.error}"
@@ -426,7 +426,7 @@ class PlannedWorkRequests:
             change = await self._app.requests.change(move.request)
         except ChangeRefused as refusal:
             return f"{move.request.instance} was not changed: {refusal}"
-        return "" if change.state.promoted else f"{move.request.instance} was not changed: {change.error}"
+        return "" if change.state.succeeded else f"{move.request.instance} was not changed: {change.error}"
 
     async def _write(self, record: ClusterRecord, work: PlannedWork) -> None:
         token = self._node.token

@@ -17,7 +17,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.registry_gates import Brake, allowing_changes, brake_of
+from services.recovery.core.decision.registry_gates import Brake, allowing_changes, brake_of
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection

@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
-from services.recovery.core.cluster.registry_gates import policy_lines
+from services.recovery.core.decision.registry_gates import policy_lines
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
@@ -301,7 +301,7 @@ class Recoveries:
             DomainError, JournalRefused: The log refused the registration or a later write.
         """
         _join(recovery)
-        is_short = recovery.kind in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REWIND, RecoveryKind.REJOIN)
+        is_short = recovery.kind in (RecoveryKind.FENCE, RecoveryKind.REWIND, RecoveryKind.REJOIN)
         if not recovery.kind.reconciles and not is_short:
             self._housekeeping.discard(recovery.cluster_id)
         guard = self._node.lease.guard()

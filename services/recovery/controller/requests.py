@@ -29,10 +29,10 @@ from services.recovery.controller.new_recoveries import (
 )
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
-from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
-from services.recovery.core.cluster.standbys import successor_in
+from services.recovery.core.decision.directory import primary_to_replace, why_superseded
+from services.recovery.core.decision.standbys import successor_in
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.change import (
     ChangeKind,

@@ -8,8 +8,8 @@ from typing import Final
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.decision import Row
 from services.recovery.core.cluster.member import Member
+from services.recovery.core.decision.decision import Row
 from services.recovery.core.safety.rewind import tail_search, why_no_rewind, why_tail_stays
 from services.recovery.core.servers.agents import TailSearch
 from services.shared.runtime.clock import utc_now

@@ -19,8 +19,8 @@ from typing import Any, Final, NoReturn, TypeVar
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
-from services.recovery.core.cluster.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
 from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel

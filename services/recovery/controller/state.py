@@ -16,8 +16,8 @@ from typing import Final, Generic, TypeVar
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.controller.healthy_time import shows_problem
-from services.recovery.core.cluster.attempts import EVERY, RecoveryFilter
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
+from services.recovery.core.decision.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery

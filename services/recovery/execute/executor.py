@@ -569,7 +569,7 @@ def _is_waited_for(command: Command) -> bool:
     """Return whether a failover waits for this fence; a fence in parallel to other steps may take longer."""
     # Such a server must not be given up after 100 ms. A fence of its own is for one that was seen to take writes.
     is_stalled = command.instance is not None and command.instance.stalled
-    is_alive = is_stalled or command.recovery.kind is RecoveryKind.FORMER_PRIMARY
+    is_alive = is_stalled or command.recovery.kind is RecoveryKind.FENCE
     return isinstance(command, FenceCommand) and command.urgent and not is_alive
 
 

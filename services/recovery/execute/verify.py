@@ -18,7 +18,7 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
+_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FENCE, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 """Recoveries that only read the primary. It may have a channel, and its commits may wait for the server to rejoin."""
 _POLL_S: Final = 0.02
 

@@ -17,7 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
-from services.recovery.core.cluster.earlier_recoveries import RELEASE_OF_BRAKE
+from services.recovery.core.decision.earlier_recoveries import RELEASE_OF_BRAKE
 from services.recovery.core.model import advised
 from services.recovery.health.routers import uninformed_routers
 from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem

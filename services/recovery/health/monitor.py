@@ -25,9 +25,9 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.cluster.advice import Problem
-from services.recovery.core.cluster.decision import Wait
-from services.recovery.core.cluster.standbys import standbys_of
+from services.recovery.core.advice.advice import Problem
+from services.recovery.core.decision.decision import Wait
+from services.recovery.core.decision.standbys import standbys_of
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.health import readiness

@@ -11,12 +11,12 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
+from services.recovery.core.advice.remedies import of_missing_acknowledger, of_rehearsal, why_refused
 from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.registry_gates import Closed
-from services.recovery.core.cluster.remedies import of_missing_acknowledger, of_rehearsal, why_refused
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind

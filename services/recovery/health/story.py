@@ -16,9 +16,9 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
+from services.recovery.core.advice.rehearsed import needs_account
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
-from services.recovery.core.cluster.rehearsed import needs_account
+from services.recovery.core.decision.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
@@ -53,7 +53,7 @@ _PROCEDURES: Final = {
     RecoveryKind.REJOIN: "rejoin",
     RecoveryKind.REBUILD: "rebuild",
     RecoveryKind.REWIND: "rewind",
-    RecoveryKind.FORMER_PRIMARY: "fence",
+    RecoveryKind.FENCE: "fence",
     RecoveryKind.RECONNECT: "connection test",
     RecoveryKind.RESTARTED_PRIMARY: "reopening",
     RecoveryKind.READ_ONLY_PRIMARY: "reopening",

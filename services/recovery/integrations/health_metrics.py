@@ -90,7 +90,7 @@ def _ages(state: NodeState) -> Iterator[Observation]:
     last: dict[str, datetime] = {}
     for record in state.records.values():
         recovery = record.recovery
-        if recovery.end_time and recovery.state.promoted and recovery.epoch and recovery.successor != recovery.failed:
+        if recovery.end_time and recovery.state.succeeded and recovery.epoch and recovery.successor != recovery.failed:
             last[recovery.cluster_id] = max(recovery.end_time, last.get(recovery.cluster_id, recovery.end_time))
     for cluster_id, end_time in last.items():
         name = state.primaries[cluster_id].alias if cluster_id in state.primaries else ""

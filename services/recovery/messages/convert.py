@@ -23,7 +23,6 @@ from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
-from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.cluster.record import (
     LONGEST_POSITION,
     Closure,
@@ -36,7 +35,8 @@ from services.recovery.core.cluster.record import (
     ServerEffect,
     StopCause,
 )
-from services.recovery.core.cluster.standbys import Standby
+from services.recovery.core.decision.attempts import Attempt
+from services.recovery.core.decision.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState

@@ -230,7 +230,7 @@ async def _hang_with_waiting_commits(world: World, primary: LabInstance) -> None
         await eventually(asks_for_rewinds, within=30)
         await eventually(is_reconciled, within=60, message=world.logs)
         primary.resume()
-        fence = await world.ended(pb.RECOVERY_KIND_FORMER_PRIMARY, primary)
+        fence = await world.ended(pb.RECOVERY_KIND_FENCE, primary)
         assert "was killed" in step_of(fence, pb.STEP_KIND_KILL).outcome, fence
     await primary.shutdown()
 

@@ -61,7 +61,7 @@ async def test_dead_server_that_is_named_is_replaced_whatever_hooks_say_and_fenc
                 await p.start()
                 # If it is first read after its lock-out, the fence is the first step of a rejoin.
                 returned = (await node.closed(3)).recovery
-                assert returned.kind in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN)
+                assert returned.kind in (RecoveryKind.FENCE, RecoveryKind.REJOIN)
                 assert (returned.steps[0].kind, returned.steps[0].state) == (StepKind.FENCE, StepState.DONE)
 
                 async def fenced() -> bool:

@@ -26,7 +26,7 @@ async def commits_wait(instance: LabInstance) -> bool:
     return bool(await instance.query(waiting))
 
 
-def former(instance: LabInstance, present: LabInstance, kind: RecoveryKind = RecoveryKind.FORMER_PRIMARY) -> Recovery:
+def former(instance: LabInstance, present: LabInstance, kind: RecoveryKind = RecoveryKind.FENCE) -> Recovery:
     """Return the recovery of a former primary that came back."""
     begun = replace(new_recovery(key_of(instance), 7, kind), recovery_id=str(uuid.uuid4()), started_by="ada")
     return replace(begun, successor=key_of(present), loss=Loss(LossState.UNKNOWN))

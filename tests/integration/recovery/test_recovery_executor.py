@@ -552,7 +552,7 @@ async def test_former_primary_that_takes_writes_is_made_read_only(deploy: Deploy
     await fleet["r1"].execute("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
     await insert(fleet["p"], 5)
     async_told = Loss(LossState.UNKNOWN, acknowledged=AcknowledgedTransactions(AcknowledgedState.AT_ONCE))
-    recovery = new_recovery(key_of(fleet["p"]), 7, RecoveryKind.FORMER_PRIMARY)
+    recovery = new_recovery(key_of(fleet["p"]), 7, RecoveryKind.FENCE)
     with fleet["p"].connect() as application, application.cursor() as cursor:
         cursor.execute("LOCK TABLES app.writes WRITE")
         finished = await node_state.execute(replace(recovery, successor=key_of(fleet["r1"]), loss=async_told))
@@ -623,7 +623,7 @@ async def test_nobody_writes_at_a_hung_primary_once_it_wakes_up_before_anything_
     assert node_state.consensus.writes == writes
 
     await node_state.look()
-    former = replace(new_recovery(known.key, 7, RecoveryKind.FORMER_PRIMARY), recovery_id=str(uuid.uuid4()))
+    former = replace(new_recovery(known.key, 7, RecoveryKind.FENCE), recovery_id=str(uuid.uuid4()))
     fenced = await node_state.execute(replace(former, successor=finished.successor))
     assert fenced.state is RecoveryState.SUCCEEDED, fenced
     assert not await is_writable(p)

@@ -163,7 +163,7 @@ async def test_old_primary_that_a_client_writes_to_after_a_switchover_is_locked(
             await eventually(lambda: application.count, within=10)
             await world.look()
             world.know(p, read_only_write_time=utc_now())
-            fence = replace(new_recovery(key_of(p), 7, RecoveryKind.FORMER_PRIMARY), successor=key_of(r1))
+            fence = replace(new_recovery(key_of(p), 7, RecoveryKind.FENCE), successor=key_of(r1))
             finished = await world.execute(fence)
             await tries_again(application)
         assert finished.state is RecoveryState.SUCCEEDED, told(finished)

@@ -65,7 +65,7 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
         p.kill()
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         await p.start("--read-only=ON")
-        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, p)
 
         async def have_succeeded(count: int) -> bool:
             states = [record.state for record in await node.recoveries()]

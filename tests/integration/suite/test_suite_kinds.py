@@ -292,7 +292,7 @@ async def former_primary_with_more_stays_apart(suite: Suite, fleet: Fleet) -> No
     """It has a write that a client may have been told of: it is fenced, and nothing of it is given up."""
     p = fleet["p"]
     await p.start()
-    former = await closed(suite, pb.RECOVERY_KIND_FORMER_PRIMARY, p)
+    former = await closed(suite, pb.RECOVERY_KIND_FENCE, p)
     assert former.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(former)
     assert former.loss.gtid_set.startswith(p.server_uuid)
     request = pb.StartRejoinRequest(instance=p.endpoint, owner="ada")

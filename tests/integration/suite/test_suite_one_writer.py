@@ -90,7 +90,7 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         await eventually(lambda: is_replicating(p), within=20)
         await p.execute("INSERT INTO app.writes (id) VALUES (1000000)")
         node.start()
-        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
         assert await writable(tuple(fleet)) == [r1]
         alone = fenced.extra.possibly_acknowledged or fenced.extra.unknown
@@ -138,7 +138,7 @@ async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with
 
         await p.restart()  # Writable, and with the stock timeout of semi-sync.
 
-        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, p)
         assert int(await p.variable("rpl_semi_sync_master_timeout")) >= NO_FALLBACK / timedelta(milliseconds=1)
@@ -168,7 +168,7 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000000)")
         await eventually(is_promoted, within=20)
         await p.restart()  # Writable, as it was deployed.
-        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced
         assert await writable(tuple(fleet)) == [r1]
         adopted = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)

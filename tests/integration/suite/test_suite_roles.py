@@ -107,9 +107,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
         await operator.await_roles("shop", {"a": "primary", "b": "replica"})
         await operator.run("switchover shop --to {b}")
         await insert(p, 1)
-        assert recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY not in [
-            record.kind for record in await suite.node(1).recoveries()
-        ]
+        assert recovery_pb2.RECOVERY_KIND_FENCE not in [record.kind for record in await suite.node(1).recoveries()]
 
 
 async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:

@@ -403,7 +403,7 @@ class Checker:
         if cluster is self._clusters[0]:
             self.liveness.on_closed(recovery)
         server = self._world.server_at(recovery.failed)
-        if recovery.kind.attaches and recovery.state.promoted and server is not None:
+        if recovery.kind.attaches and recovery.state.succeeded and server is not None:
             replicas.judge_attached(self.truth, cluster, server, recovery)
 
     # The end of the round.

@@ -166,7 +166,7 @@ class Gates:
 
     def on_closed(self, cluster: Cluster, recovery: Recovery) -> None:
         truth, server = self._truth, self._truth.world.server_at(recovery.failed)
-        began_s, is_done = truth.world.now_s - truth.age_s(recovery), recovery.state.promoted
+        began_s, is_done = truth.world.now_s - truth.age_s(recovery), recovery.state.succeeded
         if is_automatic_failover(recovery) and is_done and recovery.successor != recovery.failed:
             self._failovers[cluster].append(_Begun(recovery, began_s))
         if server is None or (recovery.kind is RecoveryKind.RECONNECT and is_done):

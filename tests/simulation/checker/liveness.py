@@ -98,7 +98,7 @@ class Liveness:
         counted = [failover for failover in self._failovers if not orders.is_acknowledged(*failover)]
         return len(counted) >= min(orders.brakes) or any(
             end_s > since_s
-            if recovery.state.promoted
+            if recovery.state.succeeded
             else recovery.state is RecoveryState.CANCELLED and orders.cancelled_s
             for recovery, end_s in counted
         )

@@ -33,7 +33,7 @@ def test_what_a_recovery_did_follows_from_its_kind_and_state() -> None:
         for kind, state in (
             (recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, succeeded),
             (recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, failed),
-            (recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, succeeded),
+            (recovery_pb2.RECOVERY_KIND_FENCE, succeeded),
             (recovery_pb2.RECOVERY_KIND_REJOIN, succeeded),
             (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, succeeded),
         )

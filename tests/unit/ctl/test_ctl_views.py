@@ -319,7 +319,7 @@ def test_recoveries_are_one_line_each() -> None:
     [
         (recovery_pb2.RECOVERY_KIND_SWITCHOVER, "switchover p:3306 -> r:3306"),
         (recovery_pb2.RECOVERY_KIND_REJOIN, "rejoin p:3306 below r:3306"),
-        (recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, "fence p:3306, made read-only"),
+        (recovery_pb2.RECOVERY_KIND_FENCE, "fence p:3306, made read-only"),
         (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, "replicas of p:3306 moved below r:3306"),
     ],
 )

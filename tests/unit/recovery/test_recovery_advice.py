@@ -10,7 +10,7 @@ import pytest
 from primacy.analysis.v1.analysis_pb2 import FindingKind
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.cluster.advice import AUTHORS, Problem
+from services.recovery.core.advice.advice import AUTHORS, Problem
 from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,

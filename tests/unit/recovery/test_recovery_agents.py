@@ -98,7 +98,7 @@ def test_a_rescue_proves_that_nothing_is_lost_whenever_the_leader_dies(commands:
 @pytest.mark.parametrize("commands", range(1, 10))
 def test_a_leader_without_the_agent_leaves_no_temporary_channel(commands: int) -> None:
     fleet = FleetWithAgent()
-    assert fail_over(fleet, Policy(), commands, stays=False).state.promoted
+    assert fail_over(fleet, Policy(), commands, stays=False).state.succeeded
     assert not fleet.with_channel
 
 
@@ -126,7 +126,7 @@ def test_a_rescue_without_a_firewall_saves_the_transactions_and_proves_nothing()
 
 
 def test_a_failed_rescue_does_not_weaken_the_proof_of_semi_sync() -> None:
-    assert fail_over(FleetWithAgent(primary(semi_sync=SEMI_SYNC), reaches=100), LOSSLESS).state.promoted
+    assert fail_over(FleetWithAgent(primary(semi_sync=SEMI_SYNC), reaches=100), LOSSLESS).state.succeeded
 
 
 @pytest.mark.parametrize(

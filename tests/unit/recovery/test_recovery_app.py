@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.cluster.attempts import RecoveryFilter
+from services.recovery.core.decision.attempts import RecoveryFilter
 from services.recovery.core.model.errors import (
     NoActionableFinding,
     NoPromotionCandidate,
@@ -181,7 +181,7 @@ async def test_former_primary_is_fenced_once() -> None:
     async with running(Node(fleet)) as node:
         node.publish(record_of(a, deposed=primary()))
         closed = await node.closed()
-        assert closed.kind is RecoveryKind.FORMER_PRIMARY
+        assert closed.kind is RecoveryKind.FENCE
         assert fleet.writable() == ["a"]
         await quiet(node)
         assert len(node.consensus.records) == 1, "what discovery has not read yet is not acted upon again"

@@ -11,7 +11,7 @@ from google.protobuf import timestamp_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.api.recovery_server import RecoveryServicer
-from services.recovery.core.cluster.attempts import KEPT, Attempt, Attempts, RecoveryFilter
+from services.recovery.core.decision.attempts import KEPT, Attempt, Attempts, RecoveryFilter
 from services.recovery.core.model.errors import NoActionableFinding
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, ConsensusLeader
 from services.recovery.core.model.recovery import Acknowledgement, Recovery

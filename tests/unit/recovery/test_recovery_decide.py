@@ -11,11 +11,7 @@ import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from lab.nodes.registry_items import downtime_item, registry_after
-from services.recovery.core.cluster import decide
 from services.recovery.core.cluster.classify import new_setback
-from services.recovery.core.cluster.decision import Decision, Row
-from services.recovery.core.cluster.declarations import resumption
-from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED, as_primary, unread_identity, with_back_off
 from services.recovery.core.cluster.record import (
     Closure,
     ClusterRecord,
@@ -25,6 +21,10 @@ from services.recovery.core.cluster.record import (
     ReplacedPrimary,
     StopCause,
 )
+from services.recovery.core.decision import decide
+from services.recovery.core.decision.decision import Decision, Row
+from services.recovery.core.decision.declarations import resumption
+from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, as_primary, unread_identity, with_back_off
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
@@ -79,7 +79,7 @@ BRANCHED = replace(DETACHED, executed_gtid_set=AHEAD)
 UNBOUND = replace(BRANCHED, super_read_only=False, **RESTARTED)
 NO_GTIDS: dict[str, Any] = {"gtid_mode": "OFF", "executed_gtid_set": ""}
 BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
-FENCE = RecoveryKind.FORMER_PRIMARY
+FENCE = RecoveryKind.FENCE
 
 
 def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
@@ -93,7 +93,7 @@ def decided(
     *servers: Instance,
     role: Role = Role.REPLICA,
     findings: tuple[Finding, ...] = (),
-    is_drifting: bool = False,
+    durability_differs: bool = False,
     tail: str = "",
     remembered: DurabilityState | None = None,
     **more: Any,
@@ -106,7 +106,7 @@ def decided(
         node.node_state.change_registry(registry_after(node.node_state.registry, remembered), complete=True)
     if tail:
         return decide.decide(replace(node.app.decisions._known_about(CLUSTER), tails={A.key: tail}))
-    return node.app.decisions.decision_for(CLUSTER, is_drifting=is_drifting)
+    return node.app.decisions.decision_for(CLUSTER, durability_differs=durability_differs)
 
 
 def recorded(role: Role = Role.REPLICA, **facts_by_host: dict[str, Any]) -> ClusterRecord:
@@ -926,7 +926,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, settings=UNFLUSHED, **RESTARTED), DETACHED), {"record": recorded(Role.COPYING, a=COPIED)},
         Row.COPY_OUTDATED, {"p": Role.PRIMARY, "a": Role.COPYING},
     ),
-    "durability differs": ((UP, A), {"is_drifting": True}, Row.DRIFT, RecoveryKind.RECONCILE),
+    "durability differs": ((UP, A), {"durability_differs": True}, Row.DRIFT, RecoveryKind.RECONCILE),
 }  # fmt: skip
 
 

@@ -11,9 +11,9 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.controller.healthy_time import healthy_since
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
-from services.recovery.core.cluster.healing import healed_promotions
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
+from services.recovery.core.decision.declarations import adoption, forgetting, partnership, resumption, split
+from services.recovery.core.decision.healing import healed_promotions
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery

@@ -55,7 +55,7 @@ async def test_hung_former_primary_is_fenced_as_soon_as_it_answers() -> None:
         assert node.executor.commands == []
         fleet.dead.discard(P)  # Discovery has not seen it yet.
         closed = await node.closed()
-    assert closed.kind is RecoveryKind.FORMER_PRIMARY
+    assert closed.kind is RecoveryKind.FENCE
     assert node.executor.commands[:2] == [StepKind.LOCK_OUT, StepKind.FENCE]
     assert fleet.writable() == ["a"]
 
@@ -76,7 +76,7 @@ async def test_former_primary_that_answers_nonsense_ends_no_recovery_and_is_fenc
             node.publish(entry(fleet.servers[key("a")], primary()))
             await eventually(lambda: asked, within=5)
             fleet.dead.discard(P)
-            assert (await node.closed()).kind is RecoveryKind.FORMER_PRIMARY
+            assert (await node.closed()).kind is RecoveryKind.FENCE
 
 
 async def replaced(node: Node, token: int = 7) -> ClusterRecord:

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.cluster.directory import (
+from services.recovery.core.cluster.record import ClusterRecord, ReplacedPrimary
+from services.recovery.core.decision.directory import (
     keeps_primary,
     primary_to_replace,
     why_superseded,
 )
-from services.recovery.core.cluster.record import ClusterRecord, ReplacedPrimary
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.finding import Finding
 from services.shared.topology.instance import Instance

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from services.recovery.core.cluster.classify import State, classify, lost_of_record
-from services.recovery.core.cluster.declarations import adoption
-from services.recovery.core.cluster.healing import lost_nothing
-from services.recovery.core.cluster.notes import notes_of_publication
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.cluster.standby_declarations import standby
-from services.recovery.core.cluster.standbys import tops_of
+from services.recovery.core.decision.declarations import adoption
+from services.recovery.core.decision.healing import lost_nothing
+from services.recovery.core.decision.notes import notes_of_publication
+from services.recovery.core.decision.standby_declarations import standby
+from services.recovery.core.decision.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState, RivalTransactions
 from services.recovery.core.model.recovery import Recovery
@@ -85,12 +85,12 @@ class TestOldPrimaryReturns:
 
     def test_with_unacknowledged_transactions(self, mark: dict[str, Any], is_known: bool) -> None:
         failover, extra = failover_to_a(marked(A, **mark)), ExtraTransactions(never_acknowledged=LAST)
-        fence = stored(RecoveryKind.FORMER_PRIMARY, Loss(LossState.BOUNDED, LAST), extra)
+        fence = stored(RecoveryKind.FENCE, Loss(LossState.BOUNDED, LAST), extra)
         assert lost_nothing(failover, [failover, fence]) is is_known
 
     def test_with_acknowledged_transactions(self, mark: dict[str, Any], is_known: bool) -> None:
         failover, extra = failover_to_a(marked(A, **mark)), ExtraTransactions(possibly_acknowledged=LAST)
-        fence = stored(RecoveryKind.FORMER_PRIMARY, Loss(LossState.BOUNDED, LAST), extra)
+        fence = stored(RecoveryKind.FENCE, Loss(LossState.BOUNDED, LAST), extra)
         loss = with_actual_loss(failover, [failover, fence]).loss
         assert loss is not None
         assert (loss.state, loss.gtid_set) == (LossState.BOUNDED if is_known else LossState.UNKNOWN, LAST)
@@ -233,7 +233,7 @@ def test_failover_of_mysql_keeps_an_unknown_loss_if_both_servers_are_restored(
 
 def test_setback_after_its_return_casts_no_doubt_on_a_failover() -> None:
     failover, rejoin = failover_to_a(marked(A)), stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))
-    fence = stored(RecoveryKind.FORMER_PRIMARY, Loss(LossState.PROVEN_NONE).with_doubt("it was set back"))
+    fence = stored(RecoveryKind.FENCE, Loss(LossState.PROVEN_NONE).with_doubt("it was set back"))
     assert lost_nothing(failover, [failover, rejoin, fence])
 
 

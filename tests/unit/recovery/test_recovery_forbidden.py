@@ -8,7 +8,7 @@ import pytest
 
 from lab.eventually import eventually
 from services.consensus.core.state.commands import Command
-from services.recovery.core.cluster.gates import forbidden_by
+from services.recovery.core.decision.gates import forbidden_by
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState

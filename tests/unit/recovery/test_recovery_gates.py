@@ -10,9 +10,9 @@ from typing import Any, Final
 import pytest
 
 from lab.nodes.registry_items import downtime_item, policy_item, setting_item, written
-from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
 from services.recovery.core.cluster.record import MemberRecord, Pause
-from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
+from services.recovery.core.decision.gates import GATES, first_blocker, gate_states, passed_gates
+from services.recovery.core.decision.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
@@ -292,7 +292,7 @@ def test_fleet_pauses_after_too_many_recoveries_in_a_short_time(
     "changed",
     [
         pytest.param({"started_by": "ada"}, id="asked for by a person"),
-        pytest.param({"kind": RecoveryKind.FORMER_PRIMARY}, id="no promotion"),
+        pytest.param({"kind": RecoveryKind.FENCE}, id="no promotion"),
     ],
 )
 def test_brake_counts_automatic_promotions_only(changed: dict[str, Any]) -> None:
@@ -335,7 +335,7 @@ NOT_FLAPPING = [
     pytest.param(record(RecoveryState.SUCCEEDED, HOUR), id="the block period is over"),
     pytest.param(record(RecoveryState.SUCCEEDED, cluster_id="other", successor=key("z")), id="another cluster"),
     pytest.param(
-        record(RecoveryState.SUCCEEDED, kind=RecoveryKind.FORMER_PRIMARY), id="a fenced former primary is no promotion"
+        record(RecoveryState.SUCCEEDED, kind=RecoveryKind.FENCE), id="a fenced former primary is no promotion"
     ),
     pytest.param(
         record(RecoveryState.FAILED, timedelta(minutes=5), failed=key("q")), id="a failed attempt is no promotion"

@@ -78,7 +78,7 @@ def test_what_an_operator_did_meanwhile_is_left_as_it_is(kind: RecoveryKind, com
     machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
     drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     adopted = kind is RecoveryKind.DEAD_PRIMARY
-    assert journal.recovery.state.promoted is adopted
+    assert journal.recovery.state.succeeded is adopted
     assert (fleet.writable(), fleet.published, fleet.servers[key("b")]) == (["b"], [key("b")] * adopted, promoted)
     assert {fleet.servers[key(name)].sources for name in "ac"} == {(key("b"),)}
     assert not any(
@@ -94,7 +94,7 @@ def test_primary_that_was_already_replaced_stays_replaced() -> None:
     journal = begin(fleet, RecoveryKind.DEAD_PRIMARY, 5)
     assert fleet.writable() == ["a"]
     finished = take_over(fleet, journal)
-    assert (finished.state.promoted, finished.successor, fleet.published) == (True, key("a"), [key("a")])
+    assert (finished.state.succeeded, finished.successor, fleet.published) == (True, key("a"), [key("a")])
 
 
 def test_switchover_blocks_writes_again_before_it_promotes() -> None:

@@ -368,7 +368,7 @@ def ended_in_its_promotion(policy: Policy, *, alone: bool = False) -> tuple[Fake
 
 def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availability_comes_first() -> None:
     fleet, finished = ended_in_its_promotion(NO_WAIT)
-    assert finished.state.promoted, finished.error
+    assert finished.state.succeeded, finished.error
     assert fleet.writable() == [str(finished.successor).partition(":")[0]]
     assert finished.maybe_promoted == {key("a")}
     assert finished.loss is not None
@@ -429,7 +429,7 @@ def test_long_drain_renews_the_intent_of_the_promotion() -> None:
 
 def test_former_primary_is_fenced_and_what_it_has_alone_is_told() -> None:
     fleet = FakeFleet(primary(executed_gtid_set=gtids(103)), replica("a", read_only=False, channels=()))
-    machine = RecoveryMachine(replace(recovery(RecoveryKind.FORMER_PRIMARY), successor=key("a")))
+    machine = RecoveryMachine(replace(recovery(RecoveryKind.FENCE), successor=key("a")))
     journal = Journal(machine.recovery)
     drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet)
     assert fleet.writable() == ["a"]
@@ -443,7 +443,7 @@ def test_former_primary_is_fenced_and_what_it_has_alone_is_told() -> None:
 def test_former_primary_that_cannot_be_reached_fails_and_says_so() -> None:
     fleet = FakeFleet(primary(), replica("a", read_only=False, channels=()))
     fleet.dead.add(P)
-    machine = RecoveryMachine(replace(recovery(RecoveryKind.FORMER_PRIMARY), successor=key("a")))
+    machine = RecoveryMachine(replace(recovery(RecoveryKind.FENCE), successor=key("a")))
     journal = Journal(machine.recovery)
     drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet)
     assert journal.recovery.state is RecoveryState.FAILED

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.cluster.notes import notes_of_end, notes_of_steps
 from services.recovery.core.cluster.record import CopyMethod, MemberRecord
+from services.recovery.core.decision.notes import notes_of_end, notes_of_steps
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
@@ -78,9 +78,9 @@ def test_claim_is_that_of_the_recovery_only_if_the_server_was_read_only(is_read_
 @pytest.mark.parametrize(
     ("kind", "is_written", "was_known", "expected"),
     [
-        (RecoveryKind.FORMER_PRIMARY, True, False, True),
-        (RecoveryKind.FORMER_PRIMARY, False, False, False),
-        (RecoveryKind.FORMER_PRIMARY, False, True, True),
+        (RecoveryKind.FENCE, True, False, True),
+        (RecoveryKind.FENCE, False, False, False),
+        (RecoveryKind.FENCE, False, True, True),
         (RecoveryKind.REJOIN, False, True, True),
         (RecoveryKind.REBUILD, True, True, False),
     ],

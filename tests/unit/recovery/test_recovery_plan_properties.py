@@ -48,9 +48,7 @@ POLICY = st.builds(
     promotion_ignore_hosts=st.sampled_from([(), ("^a:",), ("b", "c")]),
     loss_rule=st.sampled_from(LossRule),
 )
-KIND = st.sampled_from(
-    [each for each in RecoveryKind if each not in (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REWIND)]
-)
+KIND = st.sampled_from([each for each in RecoveryKind if each not in (RecoveryKind.FENCE, RecoveryKind.REWIND)])
 
 
 def servers(fleet: list[dict[str, Any]]) -> list[Instance]:

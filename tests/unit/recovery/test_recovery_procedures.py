@@ -103,7 +103,7 @@ def test_plan_and_run_have_the_same_statements_in_the_same_order(
     plan = planned(*servers, kind=kind, policy=policy, any_target=True)
     recovery = run(fleet_of(*servers), recovery_of(kind, options=RecoveryOptions(choose_successor=True)), policy)
 
-    assert recovery.state.promoted is (plan.successor is not None), recovery.error
+    assert recovery.state.succeeded is (plan.successor is not None), recovery.error
     if plan.successor is not None:
         executed = [step for step in recovery.steps if step.state is not StepState.SKIPPED]
         assert list(map(shown, plan.steps)) == list(map(shown, executed))
@@ -139,7 +139,7 @@ SCENARIOS = [
         recovery_of(RecoveryKind.DEAD_INTERMEDIATE, failed=key("i")),
         [primary(reading=READ), replica("i", reading=UNREADABLE), replica("a", source=key("i"))],
     ),
-    (recovery_of(RecoveryKind.FORMER_PRIMARY, successor=key("a")), [primary(reading=READ), PROMOTED]),
+    (recovery_of(RecoveryKind.FENCE, successor=key("a")), [primary(reading=READ), PROMOTED]),
     (
         recovery_of(RecoveryKind.REWIND, successor=key("a"), rewound=f"{primary().server_uuid}:101"),
         [primary(), PROMOTED],

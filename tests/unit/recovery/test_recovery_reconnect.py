@@ -7,10 +7,10 @@ from datetime import timedelta
 from typing import Any, Final
 
 from lab.nodes.registry_items import setting_item
-from services.recovery.core.cluster.earlier_recoveries import PAUSE
-from services.recovery.core.cluster.gates import first_blocker
-from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.decision.earlier_recoveries import PAUSE
+from services.recovery.core.decision.gates import first_blocker
+from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.notes import notes_of_end
+from services.recovery.core.decision.notes import notes_of_end
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, numbered
 from services.recovery.core.procedures.run import Run

@@ -68,14 +68,14 @@ async def test_restarted_primary_takes_writes_again() -> None:
 
 async def test_former_primary_that_was_started_writable_beside_it_is_fenced_first() -> None:
     fleet = FakeFleet(RESTARTED, FOLLOWER, FORMER)
-    assert await recovered(fleet) == [RecoveryKind.FORMER_PRIMARY, RecoveryKind.RESTARTED_PRIMARY]
+    assert await recovered(fleet) == [RecoveryKind.FENCE, RecoveryKind.RESTARTED_PRIMARY]
 
 
 async def test_channels_that_a_power_cut_has_restored_do_not_move_the_role() -> None:
     follower = replica("b", io_state=ThreadState.ON)
     ahead = f"{gtids(100)},{RESTARTED.server_uuid}:1"
     fleet = FakeFleet(replace(RESTARTED, channels=follower.channels, executed_gtid_set=ahead), follower, FORMER)
-    assert await recovered(fleet) == [RecoveryKind.FORMER_PRIMARY, RecoveryKind.RESTARTED_PRIMARY]
+    assert await recovered(fleet) == [RecoveryKind.FENCE, RecoveryKind.RESTARTED_PRIMARY]
     assert ("a", StepKind.DETACH) in fleet.statements
 
 

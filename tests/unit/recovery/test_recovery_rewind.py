@@ -19,9 +19,9 @@ from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
@@ -162,7 +162,7 @@ def test_only_mariadb_needs_a_check_of_its_rows_and_no_copy_does() -> None:
 
 
 def fence_in(cluster: Cluster, **facts: Any) -> Run:
-    run = Run(Recovery("r", RecoveryKind.FORMER_PRIMARY, CLUSTER, P, **facts), cluster, timedelta(seconds=1))
+    run = Run(Recovery("r", RecoveryKind.FENCE, CLUSTER, P, **facts), cluster, timedelta(seconds=1))
     run.snapshot, run.now, run.asks_for_rewinds = cluster.snapshot, NOW, True
     return run
 

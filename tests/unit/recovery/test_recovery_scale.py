@@ -14,8 +14,8 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
-from services.recovery.core.cluster.notes import notes_of_publication
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
+from services.recovery.core.decision.notes import notes_of_publication
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.health.group import GroupView
 from services.recovery.health.monitor import HealthMonitor
@@ -101,7 +101,7 @@ async def test_failover_does_not_wait_for_the_first_publications_of_other_cluste
         assert consensus.first_count == 12
         node.node_state.replace_topology(snapshot)
         node.find(finding)
-        assert (await node.closed()).state.promoted
+        assert (await node.closed()).state.succeeded
 
 
 async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() -> None:

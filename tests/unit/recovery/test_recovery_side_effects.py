@@ -116,7 +116,7 @@ async def test_hooks_are_told_what_is_known_at_their_time() -> None:
     assert (before.recovery.successor, before.recovery.state) == (None, RecoveryState.RUNNING)
     assert [key.host for key in before.replicas] == ["a", "b"]
     assert str(after.recovery.successor) == "a:3306"
-    assert after.recovery.state.promoted
+    assert after.recovery.state.succeeded
     assert after.recovery.epoch == 1
     assert after.replicas == before.replicas
     assert after.recovery.fencing_token == 7

@@ -11,7 +11,7 @@ from primacy.recovery.v1 import cluster_pb2
 from services.recovery.api.cluster_server import ClusterServicer
 from services.recovery.controller.declarations import Declarations
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
-from services.recovery.core.cluster.standby_declarations import needing_copy, replacement
+from services.recovery.core.decision.standby_declarations import needing_copy, replacement
 from services.recovery.core.model.errors import DeclarationRefused
 from services.shared.runtime import roles
 from services.shared.runtime.authorization import RoleMissing

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.directory import UnpublishedNotes, why_unpublished
+from services.recovery.core.decision.directory import UnpublishedNotes, why_unpublished
 from tests.support.recovery.topologies import NOW, READ, primary, replica, snapshot
 
 SECOND = timedelta(seconds=1)

@@ -1,1 +1,1 @@
-"""The cluster as one value (`cluster.py`), and when primacy does anything to it (`decide.py`). Pure."""
+"""What is known about a cluster: its record and its readings, as values."""

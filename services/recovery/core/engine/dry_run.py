@@ -62,7 +62,7 @@ def plan(
         commands.extend(actions.commands if actions else ())
 
     run, recovery = machine.run, machine.recovery
-    if not recovery.state.promoted:
+    if not recovery.state.succeeded:
         candidates = recovery.candidates or (
             plan_recovery(situation).candidates if situation.kind.concerns_replicas else ()
         )
@@ -81,7 +81,7 @@ def plan(
 
 
 def _recovery(situation: Situation) -> Recovery:
-    is_former = situation.kind.attaches or situation.kind is RecoveryKind.FORMER_PRIMARY
+    is_former = situation.kind.attaches or situation.kind is RecoveryKind.FENCE
     return Recovery(
         str(UUID(int=0)),
         situation.kind,

@@ -65,7 +65,7 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.SWITCHOVER: switchover,
     RecoveryKind.DEAD_INTERMEDIATE: relocate,
     RecoveryKind.DEAD_GROUP_MEMBER: relocate,
-    RecoveryKind.FORMER_PRIMARY: fence_former_primary,
+    RecoveryKind.FENCE: fence_former_primary,
     RecoveryKind.REWIND: rewind,
     RecoveryKind.REJOIN: rejoin,
     RecoveryKind.REBUILD: rebuild,

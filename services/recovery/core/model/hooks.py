@@ -281,7 +281,7 @@ _FACTS: Final = (
     _fact("NODE", lambda f: f.recovery.node, "ORCHESTRATOR_HOST", "orchestratorHost"),
     _fact("RECOVERY_UID", lambda f: f.recovery.recovery_id, "RECOVERY_UID", "recoveryUID"),
     _fact("RECOVERY_KIND", lambda f: f.recovery.kind.value),
-    _fact("SUCCESSFUL", lambda f: f.recovery.state.promoted, "IS_SUCCESSFUL", "isSuccessful"),
+    _fact("SUCCESSFUL", lambda f: f.recovery.state.succeeded, "IS_SUCCESSFUL", "isSuccessful"),
     _fact("LOST_REPLICAS", lambda f: _keys(f.recovery.lost_replicas), "LOST_REPLICAS", "lostReplicas", "lostSlaves"),
     _fact("LOST_REPLICA_COUNT", lambda f: len(f.recovery.lost_replicas), "", "countLostReplicas"),
     _fact("SUCCESSOR_HOST", lambda f: f.successor and f.successor.host, "SUCCESSOR_HOST", "successorHost"),

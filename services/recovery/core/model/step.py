@@ -171,7 +171,7 @@ class RecoveryKind(enum.Enum):
     """The kind of a recovery; the names are explained in `recovery.proto`."""
 
     DEAD_PRIMARY = "dead_primary"
-    FORMER_PRIMARY = "former_primary"
+    FENCE = "fence"
     DEAD_CO_PRIMARY = "dead_co_primary"
     DEAD_INTERMEDIATE = "dead_intermediate"
     DEAD_GROUP_MEMBER = "dead_group_member"
@@ -214,7 +214,7 @@ class RecoveryKind(enum.Enum):
     @property
     def concerns_replicas(self) -> bool:
         return self not in (
-            RecoveryKind.FORMER_PRIMARY,
+            RecoveryKind.FENCE,
             RecoveryKind.READ_ONLY_PRIMARY,
             RecoveryKind.RECONCILE,
             RecoveryKind.UPSTREAM,
@@ -254,6 +254,6 @@ class RecoveryState(enum.Enum):
     CANCELLED = "cancelled"
 
     @property
-    def promoted(self) -> bool:
-        """Whether a new primary is writable."""
+    def succeeded(self) -> bool:
+        """Whether it has reached its goal; for a promotion, a new primary is writable."""
         return self in (RecoveryState.SUCCEEDED, RecoveryState.SUCCEEDED_WITH_LOSSES, RecoveryState.OTHER_PROMOTED)

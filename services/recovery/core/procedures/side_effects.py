@@ -78,7 +78,7 @@ class SideEffectSchedule:
     def after(self) -> Iterator[Command]:
         """Yield the hooks after the procedure in the same way."""
         recovery = self._run.recovery
-        hooks = hooks_after(self._side_effects.hooks, recovery.kind, succeeded=recovery.state.promoted)
+        hooks = hooks_after(self._side_effects.hooks, recovery.kind, succeeded=recovery.state.succeeded)
         return self._in_order(hooks, may_abort=False)
 
     def in_background(self) -> Iterator[Command]:
@@ -128,7 +128,7 @@ class SideEffectSchedule:
     def _facts(self) -> HookFacts:
         recovery, known = self._run.recovery, self._run.snapshot
         cluster = known.clusters.get(recovery.cluster_id)
-        has_successor = recovery.state is RecoveryState.RUNNING or recovery.state.promoted
+        has_successor = recovery.state is RecoveryState.RUNNING or recovery.state.succeeded
         successor = (recovery.successor or recovery.requested_successor) if has_successor else None
         primary = cluster.primary if cluster is not None and recovery.kind.about_replica else recovery.failed
         return HookFacts(

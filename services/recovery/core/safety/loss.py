@@ -521,7 +521,7 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
             continue
         if not has_returned and failover.loss is not None and failover.loss.state is LossState.UNKNOWN:
             failover = replace(failover, loss=failover.loss.with_doubt_of(later.loss))
-        has_returned |= later.kind.attaches and later.state.promoted
+        has_returned |= later.kind.attaches and later.state.succeeded
         if later.extra is not None and later.loss is not None and later.loss.gtid_set:
             proof = f"corrected by recovery {later.recovery_id}: {later.loss.proof}; {later.extra.reason}"
             return replace(

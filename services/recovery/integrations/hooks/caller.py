@@ -82,7 +82,7 @@ def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
         replicas=keys_to_proto(facts.replicas),
         downtimed=facts.downtimed,
         automatic=facts.automatic,
-        successful=facts.recovery.state.promoted,
+        successful=facts.recovery.state.succeeded,
         successor_alias=facts.successor_alias,
         lost_replicas=recovery.lost_replicas,
         epoch=recovery.epoch,

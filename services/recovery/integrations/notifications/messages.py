@@ -333,7 +333,7 @@ def _since(time: datetime | None) -> str:
 
 
 def _severity(recovery: Recovery) -> Severity:
-    if not recovery.state.promoted:
+    if not recovery.state.succeeded:
         is_urgent = recovery.state is RecoveryState.FAILED and not recovery.kind.attaches
         return Severity.CRITICAL if is_urgent else Severity.WARNING
     if _may_have_lost(recovery) or recovery.outage_open:
@@ -350,7 +350,7 @@ def _may_have_lost(recovery: Recovery) -> bool:
 
 
 _DONE: Final = {
-    RecoveryKind.FORMER_PRIMARY: "the former primary {failed} came back and was made read-only",
+    RecoveryKind.FENCE: "the former primary {failed} came back and was made read-only",
     RecoveryKind.DEAD_INTERMEDIATE: "{failed} has failed, and its replicas were moved",
     RecoveryKind.DEAD_GROUP_MEMBER: "{failed} has failed, and its replicas were moved",
     RecoveryKind.UPSTREAM: "the upstreams of {failed} were matched to its role",
@@ -372,7 +372,7 @@ def _title(recovery: Recovery) -> str:
     names = {"failed": recovery.failed, "successor": recovery.successor}
     if recovery.is_done(StepKind.KILL):
         return f"the former primary {recovery.failed} came back with waiting commits, and was killed for a rewind"
-    if recovery.state.promoted:
+    if recovery.state.succeeded:
         done = _DONE.get(recovery.kind, "{failed} has failed, {successor} is the new primary").format(**names)
         done += "; WRITES MAY STILL FAIL" if recovery.outage_open else ""
         return f"{done}; TRANSACTIONS MAY BE LOST" if _may_have_lost(recovery) else done
@@ -380,7 +380,7 @@ def _title(recovery: Recovery) -> str:
         return f"the {_name(recovery)} of {recovery.failed} was cancelled"
     if recovery.kind.begins_with_freeze:
         return f"{recovery.failed} has failed, and there is NO NEW PRIMARY: the failover failed"
-    if recovery.kind is RecoveryKind.FORMER_PRIMARY:
+    if recovery.kind is RecoveryKind.FENCE:
         return f"the former primary {recovery.failed} came back and STILL ACCEPTS WRITES: it could not be fenced"
     return f"the {_name(recovery)} of {recovery.failed} FAILED"
 
@@ -422,7 +422,7 @@ def _outcome(recovery: Recovery) -> Facts:
         yield "Writes", f"refused for about {down.total_seconds():.1f} s"
     elif recovery.outage_open:
         yield "Writes", "not seen to work again; `primacy status` shows the present"
-    elif recovery.kind.begins_with_freeze and not recovery.state.promoted:
+    elif recovery.kind.begins_with_freeze and not recovery.state.succeeded:
         yield "Writes", "refused until a server is promoted"
 
 
@@ -440,7 +440,7 @@ def _lost(recovery: Recovery) -> Facts:
 
 
 def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
-    if recovery.state.promoted and recovery.counts_as_promotion and recovery.end_time and not recovery.acknowledgement:
+    if recovery.state.succeeded and recovery.counts_as_promotion and recovery.end_time and not recovery.acknowledgement:
         until, acknowledge = moment(recovery.end_time + block_period), f"primacy acknowledge {recovery.recovery_id}"
         yield "At risk", f"anti-flapping blocks the next automatic failover until {until}"
         yield "Optional", f"check the cluster, then allow the next failover with `{acknowledge} --reason WHY`"
@@ -450,7 +450,7 @@ def _to_do(recovery: Recovery) -> Facts:
     failed = recovery.failed
     if recovery.lost_replicas:
         yield "Replicas that do not replicate from the new primary", ", ".join(map(str, recovery.lost_replicas))
-    if recovery.state is RecoveryState.FAILED and recovery.kind is RecoveryKind.FORMER_PRIMARY:
+    if recovery.state is RecoveryState.FAILED and recovery.kind is RecoveryKind.FENCE:
         yield "To do", f"stop {failed}, or keep applications away from it"
     elif recovery.state is RecoveryState.FAILED and recovery.kind.begins_with_freeze:
         yield ("To do", f"`primacy failover {failed} --if-failed` tries again; with --plan, it shows the obstacles")
@@ -459,6 +459,6 @@ def _to_do(recovery: Recovery) -> Facts:
             "To do",
             f"keep the data of {failed}: when it runs again, `primacy server errant export {failed}` saves the loss",
         )
-    elif recovery.kind.begins_with_freeze and recovery.state.promoted:
+    elif recovery.kind.begins_with_freeze and recovery.state.succeeded:
         yield "To do", f"start {failed}; if it does not rejoin automatically: `primacy server rejoin {failed}`"
     yield "Details", f"`primacy history {recovery.recovery_id}`"

@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.cluster.detections import Detections, detection_call
+from services.recovery.core.decision.detections import Detections, detection_call
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint, OnFailure
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery

@@ -153,7 +153,7 @@ def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Mov
     """Start one switchover. If that is impossible or fails, the primary stays in service."""
     attempt = place.ended(entry.recovery_id)
     try:
-        if attempt is not None and not attempt.state.promoted:
+        if attempt is not None and not attempt.state.succeeded:
             raise WorkRefused(f"{entry.endpoint} stays the primary, because the switchover failed: {attempt.error}")
         successor = _successor(place, place.cluster.drained, terms.successor)
     except WorkRefused as refusal:
@@ -235,7 +235,7 @@ def _close(place: Workplace, entry: DrainedServer) -> Move | None:
         return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
     if attempt.change is None:  # Its switchover has closed them.
         return None
-    if attempt.state.promoted:
+    if attempt.state.succeeded:
         return Store(done, tuple(f"{server.key}: {step.outcome}" for step in attempt.steps if step.outcome)[-1:])
     refusal = f"{server.key} is drained, but still has sessions: {attempt.error}; repeat the command"
     return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
@@ -414,7 +414,7 @@ def join(place: Workplace, endpoint: InstanceKey, site: str, owner: str) -> Move
         entry = DrainedServer(server.key, owner, "it is being added", *times, recovery_id=place.new_id, joining=True)
         return Store(place.work.with_drained(entry))
     copy = place.ended(entry.recovery_id)
-    if copy is not None and not copy.state.promoted:
+    if copy is not None and not copy.state.succeeded:
         return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {copy.error}")
     if copy is not None or (server.cluster_id == place.record.cluster_id and server.replicating):
         return undrain(place, [endpoint], owner)

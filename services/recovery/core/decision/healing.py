@@ -69,7 +69,7 @@ def healable_promotions(
 
 
 def _has_promoted(recovery: Recovery) -> bool:
-    return recovery.counts_as_promotion and recovery.state.promoted
+    return recovery.counts_as_promotion and recovery.state.succeeded
 
 
 def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
@@ -79,7 +79,7 @@ def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
         return False
     if loss.state is LossState.PROVEN_NONE or has_lost_only_unacknowledged(corrected):
         return True
-    later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.promoted)
+    later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.succeeded)
     returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)
     first = next(returns, None)
     if first is None or loss.gtid_set:

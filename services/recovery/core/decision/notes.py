@@ -40,7 +40,7 @@ from services.shared.topology.role import REPLACED, Role
 UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
 """The next try of a procedure that an operator has cancelled."""
 _PAUSES: Final = {
-    RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.FENCE: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
     RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
@@ -238,7 +238,7 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
 
 def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
     """Return the server of a recovery with whether privileged clients use it. After a fence, no reading shows them."""
-    if run.recovery.kind is RecoveryKind.REBUILD and run.recovery.state.promoted:
+    if run.recovery.kind is RecoveryKind.REBUILD and run.recovery.state.succeeded:
         return replace(member, has_privileged_clients=False)
     at_start = run.cluster.member_of(member)
     return replace(member, has_privileged_clients=True) if at_start.is_read_only and at_start.takes_writes else member
@@ -258,13 +258,13 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     if recovery.epoch:
         yield from _roles_after_promotion(record, run)
     elif subject.role is Role.PRIMARY:
-        if recovery.state.promoted and run.is_done(StepKind.MAKE_WRITABLE):
+        if recovery.state.succeeded and run.is_done(StepKind.MAKE_WRITABLE):
             yield replace(subject, process=server.process, position=server.executed_gtid_set, owes_writes=False)
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
             yield from _owed_after_rollback(record, run)
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
-    elif recovery.kind.attaches and recovery.state.promoted:
+    elif recovery.kind.attaches and recovery.state.succeeded:
         yield replace(subject, role=Role.REPLICA, process=server.process, stop_cause=None)
     elif run.is_done(StepKind.COMPARE):
         # A donor can return what the copy was to remove. As `left`, the server would then be taken for a rival.
@@ -350,11 +350,11 @@ def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> Me
 
     The pause doubles with each failure. A fence counts even if it succeeds: it may not last.
     """
-    kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FORMER_PRIMARY and recovery.started_by == AUTOMATIC
+    kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FENCE and recovery.started_by == AUTOMATIC
     is_paced = kind in (RecoveryKind.RECONCILE, RecoveryKind.REWIND)  # A rewind is tried once for each start.
     if kind in _ONLY_REQUESTED or is_paced or recovery.cancelled_by.startswith(PREEMPTED_BY):
         return member
-    if recovery.state.promoted and not is_fence:
+    if recovery.state.succeeded and not is_fence:
         return member.without_back_off() if member.failed_kind is kind else member
     failures = member.failures + 1 if member.failed_kind is kind else 1
     first, longest = _PAUSES.get(kind, _PAUSE_OF_FINDINGS)

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.directory import keeps_primary
-from services.recovery.core.cluster.notes import UNTIL_ACKNOWLEDGED
-from services.recovery.core.cluster.registry_gates import Closed, GateContext
+from services.recovery.core.decision.directory import keeps_primary
+from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
+from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
@@ -71,7 +71,7 @@ def _too_recent(
     """
     for record in context.records:
         recovery, closed = record.recovery, record.close_time
-        if closed is None or not recovery.state.promoted or record.acknowledgement is not None:
+        if closed is None or not recovery.state.succeeded or record.acknowledgement is not None:
             continue
         until = closed + context.policy.block_period
         if concerns(recovery) and _evidence_time(finding, context) < until:

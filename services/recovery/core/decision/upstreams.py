@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from services.recovery.core.cluster.decision import Action, DecisionInput, Row
+from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.topology.channel import Upstream, UpstreamState

@@ -20,8 +20,8 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.declarations import resumption
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
+from services.recovery.core.decision.declarations import resumption
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused, RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding

@@ -11,8 +11,8 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import MemberRecord
-from services.recovery.core.cluster.registry_gates import GateContext
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
@@ -128,7 +128,7 @@ _ALARMS: Final = range(Row.RIVAL.value, Row.REPORTED.value + 1)
 """The rows about other writers and about the primary."""
 _CODES: Final = {
     RecoveryKind.DEAD_PRIMARY: "DeadMaster",
-    RecoveryKind.FORMER_PRIMARY: "NeedsFence",
+    RecoveryKind.FENCE: "NeedsFence",
     RecoveryKind.RESTARTED_PRIMARY: "RestartedPrimary",
     RecoveryKind.READ_ONLY_PRIMARY: "NoWriteableMasterStructureWarning",
     RecoveryKind.REWIND: "CanRewind",
@@ -170,7 +170,7 @@ class Action:
 
     @property
     def is_fence(self) -> bool:
-        return self.kind is RecoveryKind.FORMER_PRIMARY
+        return self.kind is RecoveryKind.FENCE
 
     def is_met_by(self, plan: Plan) -> bool:
         """Return whether a dry run succeeds; that of an adoption must choose the server to adopt."""
@@ -217,7 +217,7 @@ class DecisionInput:
         findings: Those of its servers, the most urgent first.
         open: The procedure that is running.
         gate_time: When a gate of the cluster last changed, or a server returned; evidence of a failure must be newer.
-        is_drifting: The settings of its servers differ from its durability.
+        durability_differs: The settings of its servers differ from its durability.
         has_replication_account: The settings of this node have one, for servers without a channel.
         other_record: Returns the member of another cluster that has a server UUID.
         policy_of: Returns the policy of a server.
@@ -232,7 +232,7 @@ class DecisionInput:
     open: Recovery | None
     now: datetime
     gate_time: datetime | None
-    is_drifting: bool
+    durability_differs: bool
     has_replication_account: bool
     other_record: Callable[[str], MemberRecord | None]
     policy_of: Callable[[InstanceKey], Policy]

@@ -7,11 +7,11 @@ from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.classify import is_filtered
-from services.recovery.core.cluster.declarations import Declaration, branch_of
-from services.recovery.core.cluster.notes import with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.cluster.situation import silence
-from services.recovery.core.cluster.standbys import tops_of
+from services.recovery.core.decision.declarations import Declaration, branch_of
+from services.recovery.core.decision.notes import with_marks_only
+from services.recovery.core.decision.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import rebuild_order
 from services.recovery.core.servers.replicate_from import why_not_replicate_from

@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from services.recovery.core.cluster import rehearsed
-from services.recovery.core.cluster.decision import DecisionInput, Row, Wait
+from services.recovery.core.advice import rehearsed
 from services.recovery.core.cluster.member import is_receiving
 from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision.decision import DecisionInput, Row, Wait
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.step import RecoveryKind

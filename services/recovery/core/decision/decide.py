@@ -16,18 +16,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Generic, TypeVar
 
-from services.recovery.core.cluster import conditions as it
-from services.recovery.core.cluster import effects as do
-from services.recovery.core.cluster.admission import with_admissions
 from services.recovery.core.cluster.classify import NEW_PROCESS, State
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.cluster.directory import importing_writer, sole_writer
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.obstacles import choose
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
-from services.recovery.core.cluster.standbys import standby_calls
-from services.recovery.core.cluster.upstreams import upstream_calls, upstreams_to_record
+from services.recovery.core.decision import conditions as it
+from services.recovery.core.decision import effects as do
+from services.recovery.core.decision.admission import with_admissions
+from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.decision.directory import importing_writer, sole_writer
+from services.recovery.core.decision.obstacles import choose
+from services.recovery.core.decision.standbys import standby_calls
+from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import rebuild_order
 from services.shared.topology.instance import Instance
@@ -282,7 +282,7 @@ def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
     copies = [call for call in repairs if isinstance(call, Wait) or call.kind is RecoveryKind.REBUILD]
     yield from (call for call in repairs if call not in copies)
     yield from sorted(copies, key=lambda call: rebuild_order(cluster.snapshot, call.server))
-    if known.is_drifting:
+    if known.durability_differs:
         yield known.action(Row.DRIFT, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy")
     yield from standby_calls(known)
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
-from services.recovery.core.cluster.decision import DecisionInput
 from services.recovery.core.cluster.member import Member, is_receiving
+from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit

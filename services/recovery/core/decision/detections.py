@@ -146,7 +146,7 @@ def _ends(record: JournalRecord, key: Key, since: datetime, present: Collection[
     if record.recovery.failed != key[0] or record.close_time is None:
         return False
     acknowledged = record.acknowledgement is not None and record.acknowledgement.time > since
-    return acknowledged or (record.recovery.state.promoted and record.close_time > since and key not in present)
+    return acknowledged or (record.recovery.state.succeeded and record.close_time > since and key not in present)
 
 
 def detection_call(

@@ -6,15 +6,16 @@ from collections.abc import Sequence
 from functools import reduce
 from operator import or_
 
+from services.recovery.core.advice import rehearsed
 from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.cluster import evidence, rehearsed
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import FORKED, Cluster
-from services.recovery.core.cluster.decision import Action, DecisionInput, Row
-from services.recovery.core.cluster.earlier_recoveries import last_attempt
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.registry_gates import Closed
 from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.decision import evidence
+from services.recovery.core.decision.decision import Action, DecisionInput, Row
+from services.recovery.core.decision.earlier_recoveries import last_attempt
+from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind

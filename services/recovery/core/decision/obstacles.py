@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from services.recovery.core.cluster import remedies
+from services.recovery.core.advice import remedies
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.decision import Action, Decision, DecisionInput, Wait
-from services.recovery.core.cluster.directory import keeps_primary, why_superseded
-from services.recovery.core.cluster.evidence import is_current
-from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Wait
+from services.recovery.core.decision.directory import keeps_primary, why_superseded
+from services.recovery.core.decision.evidence import is_current
+from services.recovery.core.decision.gates import blocked_by, first_blocker, gates_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery

@@ -5,13 +5,13 @@ The first line of each docstring explains the condition in `docs/concepts/roles.
 
 from __future__ import annotations
 
-from services.recovery.core.cluster import evidence
 from services.recovery.core.cluster.classify import State, lost_of_record, needs_row_check, new_setback
-from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.obstacles import obstacle_of
 from services.recovery.core.cluster.record import PASSING_CAUSES, StopCause
 from services.recovery.core.cluster.stops import pauses_past_return
+from services.recovery.core.decision import evidence
+from services.recovery.core.decision.decision import Action, DecisionInput, Row
+from services.recovery.core.decision.obstacles import obstacle_of
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind

@@ -12,10 +12,10 @@ from datetime import timedelta
 
 from services.recovery.core.candidates.eligibility import why_no_source
 from services.recovery.core.cluster.classify import is_filtered
-from services.recovery.core.cluster.decision import Action, DecisionInput, Row
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
+from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind

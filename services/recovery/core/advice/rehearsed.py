@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.cluster import declarations
-from services.recovery.core.cluster.decision import DecisionInput, Row
-from services.recovery.core.cluster.gates import closed_gates
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.registry_gates import allowing_changes
 from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision import declarations
+from services.recovery.core.decision.decision import DecisionInput, Row
+from services.recovery.core.decision.gates import closed_gates
+from services.recovery.core.decision.registry_gates import allowing_changes
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused

@@ -9,14 +9,15 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.cluster import evidence, remedies
+from services.recovery.core.advice import remedies
 from services.recovery.core.cluster.classify import State, is_forked
-from services.recovery.core.cluster.conditions import rejoin_of
-from services.recovery.core.cluster.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.cluster.filters import with_filter_mark
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import LONGEST_POSITION, MemberRecord, StopCause
 from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.decision import evidence
+from services.recovery.core.decision.conditions import rejoin_of
+from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.topology.role import Role
@@ -168,13 +169,13 @@ def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     primary = known.primary
     compared_with = primary.key if primary.reading is not None and member is not primary else None
     reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
-    yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, reason, compared_with)
+    yield known.action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
 
 
 def stop_writes(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     """Make it read-only, without a comparison. It is then a `rival` if it has taken writes, or its claim ends."""
     # A fence with a comparison would make it `diverged`, and so give up its writes without an operator.
-    yield known.action(row, RecoveryKind.FORMER_PRIMARY, member.key, _REASONS[row])
+    yield known.action(row, RecoveryKind.FENCE, member.key, _REASONS[row])
 
 
 def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:

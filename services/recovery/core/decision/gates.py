@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.cluster.decision import Action, Row
-from services.recovery.core.cluster.directory import why_superseded
-from services.recovery.core.cluster.earlier_recoveries import back_off, brake, flapping, repetition, throttle
-from services.recovery.core.cluster.registry_gates import (
+from services.recovery.core.decision.decision import Action, Row
+from services.recovery.core.decision.directory import why_superseded
+from services.recovery.core.decision.earlier_recoveries import back_off, brake, flapping, repetition, throttle
+from services.recovery.core.decision.registry_gates import (
     Check,
     Closed,
     GateContext,

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from services.recovery.core.cluster.classify import is_forked, why_rows_may_differ
-from services.recovery.core.cluster.notes import as_primary, with_marks_only
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
+from services.recovery.core.decision.notes import as_primary, with_marks_only
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.step import RecoveryKind

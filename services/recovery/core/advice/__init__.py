@@ -1,0 +1,1 @@
+"""What an operator can do, with one module for each subject."""

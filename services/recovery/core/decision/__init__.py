@@ -1,0 +1,1 @@
+"""When primacy does anything to a cluster, and how its record changes. Begin with `rules.py`."""
