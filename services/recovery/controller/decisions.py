@@ -12,7 +12,9 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
-from services.recovery.core.advice.advice import Problem, advise, rejoining
+from services.recovery.core.advice.advise import advise
+from services.recovery.core.advice.problem import Problem
+from services.recovery.core.advice.rejoin import rejoining
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision.decide import decide, first_members

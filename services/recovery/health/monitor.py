@@ -25,7 +25,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.advice.advice import Problem
+from services.recovery.core.advice.problem import Problem
 from services.recovery.core.decision.decision import Wait
 from services.recovery.core.decision.standbys import standbys_of
 from services.recovery.core.model.finding import BlockedFinding

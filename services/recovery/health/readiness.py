@@ -11,7 +11,8 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
-from services.recovery.core.advice.remedies import of_missing_acknowledger, of_rehearsal, why_refused
+from services.recovery.core.advice.durability import of_missing_acknowledger
+from services.recovery.core.advice.refusal import of_rehearsal, why_refused
 from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster

@@ -16,7 +16,7 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
-from services.recovery.core.advice.rehearsed import needs_account
+from services.recovery.core.advice.rejoin import needs_account
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind

@@ -16,7 +16,7 @@ from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, topology_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.advice.advice import Problem
+from services.recovery.core.advice.problem import Problem
 from services.recovery.core.decision.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection

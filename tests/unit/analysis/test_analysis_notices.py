@@ -14,7 +14,7 @@ from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severi
 from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.analysis.core.view import ClusterContext, ClusterView
-from services.recovery.core.advice.advice import AUTHORS
+from services.recovery.core.advice.advise import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState

@@ -10,7 +10,8 @@ import pytest
 from primacy.analysis.v1.analysis_pb2 import FindingKind
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.advice.advice import AUTHORS, Problem
+from services.recovery.core.advice.advise import AUTHORS
+from services.recovery.core.advice.problem import Problem
 from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,

@@ -18,7 +18,7 @@ from lab.nodes.registry_items import policy_item
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.advice.advice import Problem
+from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.health.accounts import ReplicationUser, account_problems

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.advice import remedies
+from services.recovery.core.advice import divergence, outage, split_brain
 from services.recovery.core.cluster.classify import State, is_forked
 from services.recovery.core.cluster.filters import with_filter_mark
 from services.recovery.core.cluster.member import Member
@@ -255,36 +255,36 @@ def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wa
     changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
     contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
     if any(contender.role is Role.RIVAL or contender.state is not State.UNREAD for contender in contenders):
-        yield known.wait(row, None, member.key, *remedies.of_rivals(known))
+        yield known.wait(row, None, member.key, *split_brain.of_rivals(known))
 
 
 def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice is to make it read-only, or to declare it."""
-    yield known.wait(row, None, member.key, *remedies.of_undeclared_writer(known, member))
+    yield known.wait(row, None, member.key, *split_brain.of_undeclared_writer(known, member))
 
 
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice names the most complete member, for `adopt`."""
-    remedy = remedies.of_missing_replica(known, evidence.manual_candidates(known))
+    remedy = outage.of_missing_replica(known, evidence.manual_candidates(known))
     yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
 def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. It may have applied foreign transactions, so the advice is to check its data, and to remove the channel."""
-    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedies.of_foreign_source(primary))
+    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.of_foreign_source(primary))
 
 
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice is to start the silent replicas, or to forget them."""
-    remedy = remedies.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
+    remedy = outage.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 
 
 def advise_backup(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. No export finds the rows that differ, so the advice is a backup, and then a rebuild."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_fork(known, member))
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.of_fork(known, member))
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait. The advice is a rebuild."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *remedies.of_rebuild(known, member))
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.of_rebuild(known, member))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from services.recovery.core.advice import remedies
+from services.recovery.core.advice import refusal
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Wait
@@ -59,7 +59,7 @@ def obstacle_of(action: Action, known: DecisionInput) -> Obstacle | None:
     plan = known.plan(action)
     if action.is_met_by(plan):
         return None
-    return Obstacle(blocked_by(action.finding, remedies.of_refusal(known, action, plan)), plan)
+    return Obstacle(blocked_by(action.finding, refusal.of_refusal(known, action, plan)), plan)
 
 
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
@@ -68,7 +68,7 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
     blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
     if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
         return blocked
-    return replace(blocked, advice=remedies.of_failed_attempt(known, action, blocked))
+    return replace(blocked, advice=refusal.of_failed_attempt(known, action, blocked))
 
 
 def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
@@ -116,7 +116,7 @@ def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, 
         on_leader = _blocker(action, known, despite="lease") or blocked
     elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
         plan = known.plan(action) if finding.actionable and action.kind is not None else None
-        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {remedies.planned(plan)}")
+        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {refusal.planned(plan)}")
     decision.waits.append(Wait(action.row, blocked, on_leader, action, _is_obsolete(finding, known.cluster)))
 
 

@@ -1,0 +1,70 @@
+"""Advice for a server whose transactions or rows differ from those of the primary. Pure."""
+
+from __future__ import annotations
+
+from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice.problem import Problem
+from services.recovery.core.cluster.cluster import FORKED
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.model import advised
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+)
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+
+
+def of_errant(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
+    export = advised.export_errant(server.key).that("shows them")
+    return rejoin.rebuild(known, server.key).after(export) | problem.manual
+
+
+def of_lost(problem: Problem, former: Instance, known: DecisionInput) -> Advice:
+    acknowledge = advised.acknowledge(former.key)
+    acceptance = Advice.of(acknowledge.that(gives_up="these transactions"))
+    if not former.reading.last_check_valid:
+        return problem.manual | acceptance
+    if problem.manual:  # A rebuild has exported them.
+        return problem.manual.then(acknowledge)
+    export = advised.export_errant(former.key).that("shows the rows to write again")
+    return rejoin.rebuild(known, former.key).after(export) | acceptance
+
+
+def of_setback(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
+    acknowledge = advised.acknowledge_setback(server.key)
+    if known.cluster.role_of(server.key) not in (None, Role.PRIMARY) and not server.allows_anonymous:
+        return rejoin.rebuild(known, server.key)
+    if problem.manual:
+        return problem.manual.then(acknowledge)
+    return rehearsed.failover(known, server.key) | Advice.of(acknowledge.that(gives_up="what it has lost"))
+
+
+def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
+    advice = rejoin.rebuild(known, server.key)
+    if server.other_server is not None:
+        return f"{server.key} has returned without the data that it had as the primary", advice
+    if server.role is Role.COPYING and not server.record.needs_new_copy:
+        return f"the rebuild of {server.key} was interrupted after its copy", rejoin.attachment(known, server.key)
+    if server.role is Role.COPYING:
+        return f"a copy to {server.key} was not completed", advice
+    if server.record.has_unacknowledged_surplus:
+        return f"{server.key} has transactions that no client saw committed", advice | _of_later_rebuilds(known, server)
+    if skipped := server.record.skipped:
+        confirmation = Advice.of(advised.confirm_data(server.key), when="that has changed no data")
+        return f"{server.key} has skipped {skipped}, which a primary wrote before its promotion", advice | confirmation
+    if server.instance is not None and server.instance.allows_anonymous:
+        return f"{server.key} may have transactions that the primary lacks", advice
+    return f"the data of {server.key} differs from that of the primary", advice
+
+
+def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
+    policy = known.policy_of(server.key)
+    if policy.rebuild_unacknowledged or not policy.rejoin_automatically:
+        return NO_ADVICE
+    return Advice.of(rehearsed.policy_change(known, rebuild_unacknowledged=True).that("makes such rebuilds automatic"))
+
+
+def of_fork(known: DecisionInput, server: Member) -> tuple[str, Advice]:
+    return f"{server.key} cannot be compared: {FORKED}", rejoin.rebuild(known, server.key)

@@ -1,0 +1,87 @@
+"""Advice for commits that wait for a replica, or that no replica acknowledges. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice.problem import Problem
+from services.recovery.core.candidates.outcome import why_no_acknowledger
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.model import advised
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.safety.durability import awaited_servers, why_unattainable
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    StartServer,
+    WaitUntil,
+)
+from services.shared.registry.policy import Durability, Mode
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+
+_MOST_NAMED: Final = 3
+"""The largest number of servers for which advice has a step or an option each."""
+
+
+def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
+    """Return first the start of each server that is down and would acknowledge: replicas, then former primaries."""
+    advice, replicas = NO_ADVICE, known.cluster.snapshot.direct_replicas(primary.key)
+    starts = [StartServer.of(replica) for replica in replicas if replica.reading.has_failed]
+    formers = (instance_of(known.cluster.snapshot, former) for former in rejoin.rejoining(known))
+    starts += (StartServer.of(former, with_data=True) for former in formers)
+    for start in starts[:_MOST_NAMED]:
+        advice |= Advice.of(start)
+    awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
+    roles = {known.cluster.role_of(server.key) for server in awaited}
+    is_unusable = roles and roles <= {Role.DIVERGED, Role.COPYING}
+    repair = rejoin.attachment(known, awaited[0].key) if is_unusable else problem.manual
+    return advice | repair | Advice.of(rehearsed.without_durability(known))
+
+
+def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
+    state = primary.semi_sync
+    if known.cluster.policy.durability is None:
+        if state.source_enabled and not state.acknowledgement_count:
+            return problem.manual
+        present = Durability.SEMI_SYNC if state.acknowledgement_count else Durability.ASYNC
+        return problem.manual | Advice.of(rehearsed.policy_change(known, durability=present), when="that is intended")
+    if state.lacks_replicas:
+        return of_waiting_commits(problem, primary, known)
+    return problem.manual or _until_reconciled(primary, known)
+
+
+def _until_reconciled(primary: Instance, known: DecisionInput) -> Advice:
+    if reason := why_unattainable(known.situation(primary.key)):
+        return Advice.of(rehearsed.against(reason))
+    if known.cluster.record is None:
+        return Advice.of(WaitUntil("its primary is published"))
+    gate = rehearsed.gate_before(known, RecoveryKind.RECONCILE, primary.key)
+    return gate or Advice.of(WaitUntil("primacy has restored these settings"))
+
+
+def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:
+    """Return the move of an indirect replica that would acknowledge before and after a failover, if any."""
+    if failover.successor is None or cluster.policy.mode is not Mode.ACT or not cluster.policy.is_strict:
+        return NO_ADVICE
+    primary, siblings = failover.failed, cluster.snapshot.direct_replicas(failover.failed)
+    writers = [instance_of(cluster.snapshot, key) for key in (primary, failover.successor)]
+    for member in cluster.with_role(Role.REPLICA):
+        replica = member.reading
+        if replica is None or not member.replicates or primary in member.sources:
+            continue
+        is_reserved = replica.downtime is not None or cluster.standby_of(replica.key)
+        if is_reserved or any(why_no_acknowledger(replica, writer, siblings, cluster) for writer in writers):
+            continue
+        if not plan_change(
+            ChangeContext(cluster, ChangeRequest(ChangeKind.RELOCATE, replica.key, primary))
+        ).refusal_reason:
+            return Advice.of(advised.relocate(replica.key, primary).that("lets it acknowledge"))
+    return NO_ADVICE

@@ -1,0 +1,40 @@
+"""What analysis has reported about a server, as the input of advice. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from services.recovery.core.decision.decision import DecisionInput
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+)
+from services.shared.topology.channel import (
+    ReplicationChannel,
+)
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A finding of analysis, or the cause of a condition.
+
+    Attributes:
+        code: As in all output: `replica-broken`.
+        channel: The name of the channel that it is about, if any.
+        manual: The work by hand that analysis advises.
+    """
+
+    code: str
+    server: InstanceKey
+    channel: str = ""
+    manual: Advice = NO_ADVICE
+
+
+def reported_channel(problem: Problem, server: Instance) -> ReplicationChannel | None:
+    return next((channel for channel in (*server.channels, *server.upstreams) if channel.name == problem.channel), None)
+
+
+def is_primary(server: Instance, known: DecisionInput) -> bool:
+    return known.cluster.primary is not None and known.cluster.primary.key == server.key

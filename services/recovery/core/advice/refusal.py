@@ -1,0 +1,182 @@
+"""Advice for a recovery that its dry run refuses, or whose last attempt has failed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from services.recovery.core.advice import outage, rehearsed, rejoin, split_brain
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.decision import evidence
+from services.recovery.core.decision.decision import Action, DecisionInput, Row
+from services.recovery.core.decision.earlier_recoveries import last_attempt
+from services.recovery.core.decision.registry_gates import Closed
+from services.recovery.core.model import advised
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    AdviceStep,
+    ByHand,
+    WaitUntil,
+    by_hand,
+)
+from services.shared.registry.policy import Durability, LossRule
+from services.shared.topology.key import InstanceKey
+
+
+def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
+    """Return the blocker of a procedure whose dry run is a refusal."""
+    reason = why_refused(plan)
+    if action.row is Row.ADOPT and action.target is not None:
+        advice = split_brain.of_refused_adoption(known, action.target)
+        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
+    if _why_loss_refused(plan):
+        reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
+    if advice := _of_standby(known, action, plan) or _of_replaced_primaries(known, action):
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
+    reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
+    if plan.refusal is PlanRefusal.NOT_ENABLED:
+        advice = (
+            rehearsed.writes(known, action.server) if reopens else by_hand("enable it in the policy", "recover by hand")
+        )
+        return Closed(BlockerKind.POLICY, reason, advice)
+    if action.kind is not None and action.kind.attaches:
+        attach = rejoin.rebuild if action.kind is RecoveryKind.REBUILD else rejoin.attachment
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(known, action.server))
+    if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.of_other_writer(known, action))
+    if reopens and (holders := evidence.ahead_of_primary(known)):
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_refused_reopening(known, holders))
+    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_no_candidate(action.server))
+
+
+def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
+    """Return the advice during a back-off; for a failover, by its failed fence or by a dry run of its next attempt."""
+    attempt = last_attempt(action.finding, known.gate_context(action.finding))
+    if attempt is None or blocked.until_time is None or not attempt.kind.counts_as_promotion:
+        return blocked.advice
+    fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
+    if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
+        unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
+        retry = WaitUntil("the next attempt", blocked.until_time)
+        return outage.revival(known, action.server) | unfenced.then(retry) | alternatives
+    if not action.is_met_by(plan := known.plan(action)):
+        return of_refusal(known, action, plan).advice
+    if action.row is Row.ADOPT and attempt.requested_successor != action.target:  # That attempt met a second writer.
+        return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
+    return _of_replaced_primaries(known, action) | blocked.advice  # The dry run assumes that a rescue succeeds.
+
+
+def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
+    """Return the advice for a failover that would be refused, while the primary still works."""
+    if _has_only_standbys(plan):
+        return by_hand("start or add a replica outside the standby")
+    if not _why_loss_refused(plan):
+        return _of_no_candidate(situation.failed)
+    if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
+        if any(server.reading.has_failed for server in situation.servers):
+            return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
+        return by_hand("wait a few seconds if a replica has just started; else check that each one is monitored")
+    return by_hand("set a strict durability, or relax the loss rule")
+
+
+def why_refused(plan: Plan) -> str:
+    """Return the cause of a refusal for a blocker or a condition, which has its own advice and names no candidate."""
+    if _has_only_standbys(plan):
+        return "only a standby is left, which is promoted only by request"
+    if {candidate.refusal for candidate in plan.candidates} == {Refusal.UNREACHABLE}:
+        return f"no replica of {plan.failed} responds"
+    return _why_loss_refused(plan) or plan.refusal_reason
+
+
+def planned(plan: Plan | None) -> str:
+    """Return what the mode `advise` adds to a blocker; None: no recovery exists."""
+    if plan is None:
+        return "and no recovery exists for it"
+    if plan.successor is None:
+        return f"the recovery is also impossible at the moment: {plan.refusal_reason}"
+    return f"planned: {plan.kind.value} to {plan.successor}, loss {plan.loss.state.value}"
+
+
+def _why_loss_refused(plan: Plan) -> str:
+    return next((candidate.reason for candidate in plan.candidates if candidate.refusal is Refusal.LOSS), "")
+
+
+def _has_only_standbys(plan: Plan) -> bool:
+    return {candidate.refusal for candidate in plan.candidates} - {Refusal.UNREACHABLE} == {Refusal.STANDBY}
+
+
+def _of_loss(known: DecisionInput, action: Action) -> Advice:
+    """Return how an operator avoids or accepts the loss for which a failover is refused."""
+    start = outage.revival(known, action.server)
+    if acceptance := _acceptance_of_loss(known, action.server):
+        return start | Advice.of(*acceptance)
+    recover = advised.recover(action.server).that(gives_up="what no replica has")
+    forced = (
+        rehearsed.recovery(known, action.finding, recover)
+        if action.is_reported
+        else rehearsed.failover(known, action.server)
+    )
+    replicas = NO_ADVICE if action.row is Row.OTHER_SERVER else by_hand("start its silent replicas")
+    return start | replicas | forced
+
+
+def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[AdviceStep]:
+    """Return the steps after which the policy allows any loss; none if it does already."""
+    policy, values = known.cluster.policy, dict[str, object]()
+    if policy.is_strict:
+        values["durability"] = Durability.ASYNC
+    if policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
+        values["loss_rule"] = LossRule.AVAILABILITY_FIRST
+    if "loss_rule" in values and policy.fence_required:  # No policy may have both.
+        values["fence_required"] = False
+    if not values:
+        return []
+    check = [_fence_by_hand(failed)] if "fence_required" in values else []
+    return [*check, rehearsed.policy_change(known, **values).that(gives_up="what no replica has")]
+
+
+def _fence_by_hand(server: InstanceKey) -> ByHand:
+    return ByHand(f"make sure that {server} takes no writes")
+
+
+def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
+    """Return the advice for a failover for which only a standby is left; none for any other refusal."""
+    banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
+    successor = next((server for server in known.cluster.responding if server.key in banned), None)
+    if successor is None or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
+        return NO_ADVICE
+    request = advised.failover(action.server, successor.record.subcluster)
+    promotion = Advice.of(request.that("promotes the standby, and states the loss"))
+    requested = known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
+    if requested.successor is None:
+        promotion = promotion.after(
+            *_acceptance_of_loss(known, action.server) or [rehearsed.against(requested.refusal_reason)]
+        )
+    return outage.return_of_data(known, action.server) | promotion
+
+
+def _of_replaced_primaries(known: DecisionInput, action: Action) -> Advice:
+    """Return how to keep what only a replaced primary has of a failed one; nothing if there is no such server."""
+    primary, is_failover = known.cluster.primary, action.kind is not None and action.kind.counts_as_promotion
+    holders = evidence.ahead_of_replicas(known) if is_failover and primary and primary.key == action.server else []
+    return outage.of_missing_replica(known, holders)[1] if holders else NO_ADVICE
+
+
+def _of_refused_reopening(known: DecisionInput, holders: Sequence[Member]) -> Advice:
+    """Return the choice between a read-only primary and the members that have what it lacks."""
+    best = split_brain.most_complete(holders)[0]
+    names = ", ".join(str(holder.key) for holder in holders)
+    promotion = rehearsed.failover(known, known.primary.key) or rehearsed.adoption(known, best)
+    return promotion | by_hand(f"back up and stop {names}, which gives up what {known.primary.key} lacks")
+
+
+def _of_no_candidate(primary: InstanceKey) -> Advice:
+    return by_hand(
+        f"repair or add a replica, or change the policy;"
+        f" `primacy failover {primary} --if-failed --plan` shows each replica"
+    )

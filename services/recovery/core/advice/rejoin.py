@@ -1,0 +1,213 @@
+"""Advice that returns a server below the primary: a rejoin with its own data, or a rebuild with a copy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from services.recovery.core.advice import rehearsed
+from services.recovery.core.advice.upstream import acceptance_of_imports
+from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.model import advised
+from services.recovery.core.model.plan import Plan, PlanRefusal
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.rebuild import commits_prevent_copy, needs_hook
+from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
+from services.recovery.core.procedures.upstream import why_upstream_stays
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.positions import salvage
+from services.shared.advice.advice import (
+    Advice,
+    AdviceStep,
+    ByHand,
+    RunSql,
+    StartServer,
+    StopClients,
+    Upgrade,
+    WaitUntil,
+    by_hand,
+)
+from services.shared.registry.policy import Durability
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind
+from services.shared.topology.role import REPLACED, Role
+from services.shared.topology.server import Flavor
+
+_SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
+
+
+def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
+    """Return how a server becomes a replica of the primary: with its own data if it can, else with a copy."""
+    server = instance_of(known.cluster.snapshot, key)
+    if server.allows_anonymous or known.cluster.primary is None:
+        return _by_hand_only(server)
+    if acceptance := acceptance_of_imports(known, server):
+        return acceptance
+    primary = instance_of(known.cluster.snapshot, known.primary.key)
+    difference = why_data_differs(server, primary, known.situation(key)) if known.cluster.is_in_place(primary) else None
+    if difference is not None and difference[0] is PlanRefusal.SUCCESSOR_LAGGING:
+        imported = Advice.of(WaitUntil(f"{primary.key} has imported as much"), advised.rejoin(key))
+        return imported | rebuild(known, key).when("the import has ended")
+    record = known.cluster.record_at(key)
+    if difference is not None or (record is not None and record.needs_rebuild):
+        return rebuild(known, key)
+
+    plan = known.rehearse(RecoveryKind.REJOIN, key, primary.key)
+    steps = _preparations(known, server, primary, plan)
+    if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
+        steps = [ByHand("remove the cause of its failed rejoin")]
+    return rehearsed.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
+
+
+def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
+    """Return how the data of a server is replaced with a copy."""
+    server = instance_of(known.cluster.snapshot, key)
+    if server.allows_anonymous or known.cluster.primary is None:
+        return _by_hand_only(server)
+    if acceptance := acceptance_of_imports(known, server):
+        return acceptance
+    primary, role = instance_of(known.cluster.snapshot, known.primary.key), known.cluster.role_of(key)
+    effect = "copies it again" if role is Role.COPYING else "exports what the primary lacks, and replaces its data"
+    advice = Advice.of(advised.rebuild(key).that(effect))
+    # No export finds rows whose GTIDs the primary has, too.
+    needs_backup = role is not Role.COPYING and (known.cluster.is_forked(server) or server.setback is not None)
+    if needs_backup:
+        advice = Advice.of(advised.rebuild(key).that("replaces its data", gives_up="the rows that differ"))
+
+    plan = known.rehearse(RecoveryKind.REBUILD, key, primary.key)
+    is_delayed_by_commits = plan.successor is None and commits_prevent_copy(server, primary, known.situation(key))
+    if is_delayed_by_commits:
+        durability = known.cluster.policy.durability
+        restore = (
+            [rehearsed.policy_change(known, durability=durability)]
+            if durability not in (None, Durability.ASYNC)
+            else []
+        )
+        further_replica = advice.after(ByHand("start or add a replica that acknowledges"))
+        advice = advice.after(rehearsed.without_durability(known)).then(*restore) | further_replica
+    is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _only_hook_copies(known, server, primary)
+    if is_by_hook:
+        advice = advice.after(rehearsed.policy_change(known, rebuild_by_hook=True).that("copies across versions"))
+    steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
+    clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
+    backup = [ByHand(f"back up {key}")] if needs_backup else []
+    return rehearsed.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
+
+
+def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:
+    """Return whether the `rebuild` hook is the way for a server that no upgrade of its own gives a donor."""
+    situation = known.situation(server.key)
+    return known.has_rebuild_hook and not _upgrade(known, server) and needs_hook(server, primary, situation)
+
+
+def _is_written_after_copy(server: Instance, known: DecisionInput) -> bool:
+    """Return whether clients are likely to write despite `read_only`. A copy restarts MariaDB, which ends its fence."""
+    if server.read_only and server.takes_writes:
+        return True
+    record = known.cluster.record_at(server.key)
+    if record is None or server.flavor is not Flavor.MARIADB:
+        return False
+    is_suspected = record.role in (Role.COPYING, Role.CLAIMED, Role.RIVAL) or record.failed_kind is RecoveryKind.REBUILD
+    return record.has_privileged_clients or is_suspected
+
+
+def _by_hand_only(server: Instance) -> Advice:
+    """Return the advice for a server that neither a rejoin nor a rebuild can compare with a primary."""
+    cause = "without gtid_mode = ON it cannot be compared" if server.allows_anonymous else "no primary is published"
+    restore = by_hand(f"{cause}: save what only it has, restore a backup of the primary there and attach it by hand")
+    return restore | Advice.of(advised.forget(server.key))
+
+
+def _preparations(
+    known: DecisionInput, server: Instance, primary: Instance, plan: Plan, *, is_explained: bool = False
+) -> list[AdviceStep]:
+    """Return the steps before a rejoin or a rebuild with this dry run.
+
+    Args:
+        is_explained: The caller has a step against its refusal.
+    """
+    steps: list[AdviceStep] = []
+    if plan.successor is None:
+        steps = [*_start(server), *_upgrade(known, server), *_against_refusal(known, server, primary)]
+        steps = steps or ([] if is_explained else [rehearsed.against(plan.refusal_reason)])
+    return [*steps, *_account(known, server, plan.kind)]
+
+
+def _start(server: Instance) -> list[StartServer]:
+    return [StartServer.of(server, with_data=True)] if _is_down(server) else []
+
+
+def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
+    if server.key in primary.sources:
+        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=rehearsed.CHANNEL)
+    if known.cluster.is_forked(primary) and primary.setback is not None:
+        yield advised.acknowledge_setback(primary.key)
+    for source in server.sources:
+        if why_only_copy(server, source, [primary]):
+            yield RunSql(server.key, salvage(server, source), "apply its relay log")
+
+
+def _upgrade(known: DecisionInput, server: Instance) -> list[Upgrade]:
+    """Return the step for a server that is too old to follow the primary; none for any other."""
+    primary = known.cluster.primary.instance if known.cluster.primary is not None else None
+    wanted = primary.version_numbers if primary is not None else ()
+    if known.cluster.policy.lower_replica_version_allowed or not () < server.version_numbers < wanted:
+        return []
+    return [Upgrade(server.key, ".".join(map(str, wanted)))]
+
+
+def needs_account(server: Instance, kind: RecoveryKind) -> bool:
+    """Return whether a procedure creates a channel on MariaDB, which never shows the password of another."""
+    keeps_channel = kind is RecoveryKind.REJOIN and bool(server.channels)
+    return server.flavor is Flavor.MARIADB and not keeps_channel
+
+
+def _account(known: DecisionInput, server: Instance, kind: RecoveryKind) -> list[ByHand]:
+    """Return the step for a missing replication account, which no dry run notices."""
+    if known.has_replication_account or not needs_account(server, kind):
+        return []
+    return [ByHand("set mysql.replication_user and its password file on every node, and restart the nodes")]
+
+
+# Replaced servers that are down.
+
+
+def _is_down(server: Instance) -> bool:
+    """Return whether the last probe of a server has failed in a way that a start can end, unlike a refused login."""
+    return not server.reading.last_check_valid and server.reading.failure_kind in _SILENT
+
+
+def is_replaced_and_down(server: Instance, known: DecisionInput) -> bool:
+    return _is_down(server) and not server.sources and known.cluster.role_of(server.key) in REPLACED
+
+
+def rejoining(known: DecisionInput) -> list[InstanceKey]:
+    """Return the replaced servers that are down, and that primacy would rejoin once they run."""
+    down = (server for server in known.cluster.servers if is_replaced_and_down(server, known))
+    return [server.key for server in down if _will_rejoin(known, server)]
+
+
+def _will_rejoin(known: DecisionInput, server: Instance) -> bool:
+    """Return whether primacy would rejoin a replaced server that is down, once it runs.
+
+    Its last transactions are not known until then, so it may need a rebuild instead.
+    """
+    if not known.policy_of(server.key).rejoin_automatically or _account(known, server, RecoveryKind.REJOIN):
+        return False
+    primary, situation = instance_of(known.cluster.snapshot, known.primary.key), known.situation(server.key)
+    returned = replace(server, reading=replace(server.reading, last_check_valid=True), read_only=True, upstreams=())
+    is_refused = why_upstream_stays(server, situation) or why_not_attach(returned, primary, situation)
+    return not (is_refused or rehearsed.gate_before(known, RecoveryKind.REJOIN, server.key))
+
+
+def restart(known: DecisionInput, server: Instance) -> Advice:
+    """Return how a replaced server that is down becomes a replica."""
+    start, rejoin = Advice.of(StartServer.of(server, with_data=True)), advised.rejoin(server.key)
+    if server.allows_anonymous:
+        return start
+    if _will_rejoin(known, server):
+        return start | Advice.of(rejoin, when="it does not rejoin by itself")
+    return start.after(*_upgrade(known, server)).then(*_account(known, server, RecoveryKind.REJOIN), rejoin)

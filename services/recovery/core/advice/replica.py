@@ -1,0 +1,125 @@
+"""Advice for a replica that is down, stopped, detached, lagging or unfit. Pure."""
+
+from __future__ import annotations
+
+from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice.problem import Problem, is_primary, reported_channel
+from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.model import advised
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    ByHand,
+    WaitUntil,
+    by_hand,
+)
+from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
+from services.shared.topology.channel import (
+    ACCOUNT_ERRORS,
+    BINLOG_UNAVAILABLE,
+    ReplicationChannel,
+    ThreadState,
+)
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import REPLACED
+from services.shared.topology.server import Flavor
+from services.shared.topology.upstreams import is_stopped_by_hand
+
+
+def of_down(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
+    return problem.manual | rehearsed.forgetting(server.key)
+
+
+def of_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
+    forgetting = rehearsed.forgetting(server.key, "it has left the group for good")
+    return problem.manual | (forgetting if server.is_outside_group else NO_ADVICE)
+
+
+def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
+    channel = reported_channel(problem, replica)
+    if channel is None:  # Analysis has a newer reading.
+        return problem.manual or Advice.of(WaitUntil("it has been read again"))
+    source = known.cluster.snapshot.at(channel.source)
+    if channel.replicating:  # It skips the transactions that it has lost.
+        return rejoin.attachment(known, replica.key)
+    if source is not None and source.setback is not None and (channel.io_errno or channel.sql_errno):
+        return by_hand(f"do not start it: the position of {source.key} went backwards, so their rows may differ")
+    if source is not None and _is_useless_source(source, replica, channel, known):
+        return rejoin.attachment(known, replica.key)
+
+    if channel.io_errno in ACCOUNT_ERRORS and problem.manual:
+        return problem.manual.then(
+            advised.restart_replication(replica.key, rehearsed.channel_argument(channel.name, replica))
+        )
+    start = rehearsed.start_channel(channel.name, replica, known)
+    if problem.manual:
+        return problem.manual.then(*start.options[0].steps)
+    if problem.code != "replica-broken":
+        return start
+    return start.after(ByHand("remove the cause")) | _past_error(channel, replica, known)
+
+
+def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, known: DecisionInput) -> bool:
+    """Return whether a start would not bring a replica up to date, while the primary could."""
+    if not known.cluster.is_led or is_primary(replica, known) or channel.io_state is ThreadState.ON:
+        return False
+    if known.cluster.role_of(source.key) in REPLACED:
+        return True
+    if not source.reading.last_check_valid or not channel.gtid_positioning:
+        return False
+    was_refused = channel.io_errno in BINLOG_UNAVAILABLE
+    lacks_last_gtid = replica.flavor is Flavor.MARIADB and not isinstance(compare(replica, source), Same)
+    is_ahead = was_refused and (lacks_last_gtid or why_only_copy(replica, source.key, [source]))
+    return bool(is_ahead or why_cannot_catch_up(replica, source))
+
+
+def _past_error(channel: ReplicationChannel, replica: Instance, known: DecisionInput) -> Advice:
+    """Return the alternative to a start after an error."""
+    if channel.sql_errno and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
+        return Advice.of(advised.skip_transaction(replica.key, rehearsed.channel_argument(channel.name, replica)))
+    if channel.sql_errno:
+        return rejoin.rebuild(known, replica.key).when("its rows differ")
+    if channel.io_errno in BINLOG_UNAVAILABLE:
+        return rejoin.rebuild(known, replica.key).when("its source lacks what it needs")
+    return NO_ADVICE
+
+
+def of_stopped_replicas(problem: Problem, source: Instance, known: DecisionInput) -> Advice:
+    """Return the advice for the first replica of a server whose channel is stopped without an error."""
+    for replica in known.cluster.snapshot.direct_replicas(source.key):
+        for channel in replica.channels if replica.reading.last_check_valid else ():
+            if channel.source == source.key and is_stopped_by_hand(channel):
+                return of_stopped_channel(Problem(problem.code, replica.key, channel.name), replica, known)
+    return problem.manual
+
+
+def of_stranded(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
+    return problem.manual | rejoin.attachment(known, server.key)
+
+
+def of_detached(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
+    attachment = rejoin.attachment(known, server.key)
+    if not server.channels:
+        return attachment | rehearsed.forgetting(server.key, "it was removed on purpose")
+    if rehearsed.why_refused(known, ChangeRequest(ChangeKind.REATTACH, server.key)):
+        return attachment
+    return rehearsed.on_channel(ChangeKind.REATTACH, advised.reattach, problem.channel, server, known) | attachment
+
+
+def of_lag(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
+    # An option file that suits every role enables this wait on replicas too. A durability disables it by itself.
+    if not (replica.read_only and replica.semi_sync.source_enabled and known.cluster.policy.durability is None):
+        return problem.manual
+    request = advised.stop_waiting_for_replicas(replica.key)
+    return problem.manual | Advice.of(request, when="its applier waits for acknowledgements")
+
+
+def of_unfit(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
+    has_gtids = all(channel.gtid_positioning for channel in replica.channels)
+    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(rehearsed.cluster_name(known)))
+
+
+def of_incomplete_gtids(_: Problem, __: Instance, known: DecisionInput) -> Advice:
+    return Advice.of(advised.enable_gtid(rehearsed.cluster_name(known)).that("completes it"))
