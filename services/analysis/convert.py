@@ -14,7 +14,7 @@ from services.analysis.core.changelog import FindingChange
 from services.analysis.core.checks.model import Account, ClusterReading, PreflightReading
 from services.analysis.core.description import Explanation, advice_for, is_pending, severity_of
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import AnyKind, Emergency, FindingKind, Notice, RecoveryClass, Severity
+from services.analysis.core.kinds import NOTICES, VERDICTS, Emergency, Notice, RecoveryClass, Severity, consequence_of
 from services.analysis.core.model import (
     Finding,
     FindingChanges,
@@ -42,18 +42,18 @@ from services.shared.topology.convert import (
     reading_update_from_proto,
     snapshot_from_proto,
 )
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.requests import fields_from_request
 
 _delta_from_proto = mapping(TopologyDelta, discovery_pb2.TopologyDelta)[1]
 _counts_to_proto = mapping(ReplicaCounts, pb.ReplicaCounts)[0]
 _severity_to_proto, severity_from_proto = enum_mapping(Severity, pb.Severity.DESCRIPTOR)
-_kind_from_proto = enum_mapping(FindingKind, pb.FindingKind.DESCRIPTOR)[1]
+_verdict_from_proto = {kind_to_proto(kind): kind for kind in VERDICTS}.get
 _type_to_proto = enum_mapping(InstanceType, pb.InstanceType.DESCRIPTOR)[0]
 _emergency_to_proto = enum_mapping(Emergency, pb.Emergency.DESCRIPTOR)[0]
 _recovery_to_proto = enum_mapping(RecoveryClass, pb.RecoveryClass.DESCRIPTOR)[0]
 _standing_to_proto = enum_mapping(ObserverStanding, pb.ObserverVerdict.Standing.DESCRIPTOR)[0]
-_verdict_to_proto = mapping(PeerVerdict, pb.Verdict)[0]
 
 
 def event_from_proto(message: discovery_pb2.WatchTopologyResponse) -> TopologyEvent | None:
@@ -122,8 +122,8 @@ def change_to_proto(change: FindingChange) -> pb.FindingChange:
     )
 
 
-def _code(kind: AnyKind) -> str:
-    return kind.orchestrator_code if isinstance(kind, FindingKind) else ""
+def _code(kind: FindingKind) -> str:
+    return kind.orchestrator_code if kind not in NOTICES else ""
 
 
 def reported_to_proto(reported: Reported, now: datetime) -> pb.Finding:
@@ -171,9 +171,9 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         skippable=finding.skippable,
         connection_test_time=time_to_proto(finding.connection_test_time),
         sources=[str(key) for key in finding.sources],
-        emergencies=[_emergency_to_proto(action) for action in finding.kind.consequence.emergency],
-        recovery=_recovery_to_proto(finding.kind.consequence.recovery),
-        registered=finding.kind.consequence.registered,
+        emergencies=[_emergency_to_proto(action) for action in consequence_of(finding.kind).emergency],
+        recovery=_recovery_to_proto(consequence_of(finding.kind).recovery),
+        registered=consequence_of(finding.kind).registered,
         observers=[_observer_to_proto(observer) for observer in finding.observation.observers],
         observers_waiting=finding.observation.waiting,
         recent_change_count=finding.recent_changes,
@@ -204,9 +204,14 @@ def verdicts_to_proto(
     )
 
 
+def _verdict_to_proto(verdict: PeerVerdict) -> pb.Verdict:
+    kind, held = kind_to_proto(verdict.kind), duration_to_proto(verdict.held)
+    return pb.Verdict(instance=str(verdict.instance), kind=kind, held=held)
+
+
 def peer_message_from_proto(message: verdict_pb2.WatchVerdictsResponse) -> PeerMessage:
     """Return the verdicts in a message from another node; unknown kinds are left out."""
-    known = [(verdict, _kind_from_proto(verdict.kind)) for verdict in message.changed]
+    known = [(verdict, _verdict_from_proto(verdict.kind)) for verdict in message.changed]
     verdicts = (
         PeerVerdict(key_from_proto(verdict.instance), kind, duration_from_proto(verdict.held))
         for verdict, kind in known

@@ -34,13 +34,14 @@ from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.description import advice_for
-from services.analysis.core.kinds import FindingKind, Notice, code_of
+from services.analysis.core.kinds import NOTICES, Notice, consequence_of
 from services.analysis.core.model import AnalysisLimits, Finding, InstanceMemory
 from services.analysis.core.registry import limits_with_policy
 from services.analysis.core.view import with_clusters
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.mapping import duration_from_proto, time_from_proto
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.offline_file import (
@@ -268,14 +269,14 @@ def _parser() -> argparse.ArgumentParser:
 
 def _advice_as_text(notice: Notice) -> str:
     text = "; ".join(filter(None, (notice.seen, notice.advice.text)))
-    return f"{notice.instance} (cluster {notice.cluster_id}): {notice.kind.value}\n  {text}"
+    return f"{notice.instance} (cluster {notice.cluster_id}): {NOTICES[notice.kind]}\n  {text}"
 
 
 def _advice_as_json(notice: Notice) -> str:
     fields = {
         "instance": str(notice.instance),
         "advice": notice.kind.name,
-        "description": f"{notice.kind.value}: {notice.seen}",
+        "description": f"{NOTICES[notice.kind]}: {notice.seen}",
         "remedy": notice.advice.text,
         "cluster_id": notice.cluster_id,
     }
@@ -283,8 +284,8 @@ def _advice_as_json(notice: Notice) -> str:
 
 
 def _as_text(finding: Finding) -> str:
-    words = [code_of(finding.kind)] if finding.kind is not FindingKind.NO_PROBLEM or not finding.warnings else []
-    summary = ", ".join([*words, *map(code_of, finding.warnings)])
+    words = [finding.kind.code] if finding.kind is not FindingKind.NO_PROBLEM or not finding.warnings else []
+    summary = ", ".join([*words, *(warning.name.lower().replace("_", "-") for warning in finding.warnings)])
     marks = " [in downtime]" if finding.skippable else ""
     return f"{finding.instance} (cluster {_cluster(finding)}): {summary}{marks}\n  {finding.description}"
 
@@ -294,7 +295,7 @@ def _cluster(finding: Finding) -> str:
 
 
 def _as_json(finding: Finding) -> str:
-    recovery = finding.kind.consequence.recovery
+    recovery = consequence_of(finding.kind).recovery
     fields: dict[str, Any] = {
         "instance": str(finding.instance),
         "code": finding.kind.name,
@@ -306,9 +307,9 @@ def _as_json(finding: Finding) -> str:
         "cluster_alias": finding.cluster_alias,
         "instance_type": finding.instance_type.value,
         "recovery": recovery.name if recovery is not None else "",
-        "registered": finding.kind.consequence.registered,
+        "registered": consequence_of(finding.kind).registered,
         "way_out": advice_for(finding.kind, finding).text,
-        "emergencies": [action.name for action in finding.kind.consequence.emergency],
+        "emergencies": [action.name for action in consequence_of(finding.kind).emergency],
         "downtimed": finding.downtimed,
         "replicas_downtimed": finding.replicas_downtimed,
         "counts": asdict(finding.counts),

@@ -11,8 +11,8 @@ import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
 from services.analysis.core.changelog import LONGEST, RETENTION, FindingChange, Found, NotWritten, Past, Unwritten
-from services.analysis.core.kinds import AnyKind, FindingKind, NoticeKind
 from services.shared.runtime.sql_store import StoreUnusable, open_store, reason_of, shown
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 METADATA: Final = sa.MetaData()
@@ -93,7 +93,7 @@ class ChangelogStore:
 def _changes(rows: Any) -> Iterator[FindingChange]:
     """Yield changes; skip those of a kind that this version does not know."""
     for row in rows:
-        before, after = _any_kind(row.kind_before), _any_kind(row.kind_after)
+        before, after = _kind(row.kind_before), _kind(row.kind_after)
         if before is not None and after is not None:
             key = InstanceKey(row.host, row.port)
             lasted = timedelta(microseconds=row.lasted_us)
@@ -127,10 +127,6 @@ def _last_finding_row(key: InstanceKey, last: Found) -> dict[str, object]:
 
 def _kind(name: str) -> FindingKind | None:
     return FindingKind.__members__.get(name)
-
-
-def _any_kind(name: str) -> AnyKind | None:
-    return _kind(name) or NoticeKind.__members__.get(name)
 
 
 def _time(microseconds: int) -> datetime:

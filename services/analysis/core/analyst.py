@@ -21,7 +21,7 @@ from services.analysis.core.checks.outages import lost_among
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
 from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
-from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
+from services.analysis.core.kinds import LOCKS, Notice, Severity, StructureWarning, consequence_of
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import (
     AnalysisLimits,
@@ -47,6 +47,7 @@ from services.analysis.core.suppressions import Verdict, why_not_actionable, why
 from services.analysis.core.view import ClusterContext, TopologyView
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, ObserverStanding
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import STALE_AFTER
@@ -56,7 +57,6 @@ from services.shared.topology.snapshot import TopologySnapshot
 TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
 
 # For these findings the binary log position is kept, so that a lock stays proven while the position does not move.
-_LOCKS = frozenset({FindingKind.LOCKED_SEMI_SYNC_PRIMARY, FindingKind.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS})
 
 
 class Analyst:
@@ -473,7 +473,7 @@ class Analyst:
     def _remember(self, instance: Instance, verdict: Verdict) -> None:
         if next_time := verdict.instance_facts.timeout.next_time:
             self._timeout_ends[instance.key] = next_time
-        if verdict.kind in _LOCKS:
+        if verdict.kind in LOCKS:
             self._memory.suspect_position(instance)
         else:
             self._memory.clear_position(instance.key)
@@ -503,7 +503,7 @@ class Analyst:
             instance_type=seen.instance_type,
             primary=seen.primary,
             cluster_primary=self._view.primary_of(instance.cluster_id) == instance.key,
-            actionable=kind.actionable and not obstacles,
+            actionable=consequence_of(kind).actionable and not obstacles,
             downtimed="downtime" in skipped,
             replicas_downtimed="replicas_downtime" in skipped,
             connection_test_time=seen.timeout.test_time if may_test else None,
@@ -520,7 +520,7 @@ class Analyst:
         )
 
     def _observe(self, key: InstanceKey, kind: FindingKind, since: datetime | None, now: datetime) -> Observation:
-        if not kind.actionable:
+        if not consequence_of(kind).actionable:
             return Observation()
         observers = self._peers.observers_of(key, kind, since)
         all_agree = all(observer.standing is ObserverStanding.AGREES for observer in observers)

@@ -13,8 +13,9 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.analysis.core.checks.catalogue import PROBLEMS
-from services.analysis.core.kinds import AnyKind, FindingKind, Notice, Severity
+from services.analysis.core.kinds import NOTICES, Notice, Severity
 from services.analysis.core.suppressions import Verdict
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 RETENTION: Final = timedelta(hours=240)
@@ -34,8 +35,8 @@ class FindingChange:
     number: int
     instance: InstanceKey
     cluster_id: str
-    before: AnyKind
-    after: AnyKind
+    before: FindingKind
+    after: FindingKind
     time: datetime
     lasted: timedelta
 
@@ -115,7 +116,7 @@ class Changelog:
     def _keep(self, change: FindingChange) -> None:
         self._number = change.number
         self._changes.append(change)
-        if not isinstance(change.before, FindingKind):
+        if change.before in NOTICES:
             return  # Only findings of the decision table count as flapping.
         self._times.setdefault(change.instance, deque(maxlen=COUNTED)).append(change.time)
 

@@ -15,7 +15,7 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.checks.outages import ACKNOWLEDGING_REPLICA, why_commits_wait
 from services.analysis.core.description import advice_for, is_pending, place_of, severity_of
-from services.analysis.core.kinds import Claim, NoticeKind, code_of
+from services.analysis.core.kinds import Claim
 from services.analysis.core.model import Finding, Reported
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
@@ -24,6 +24,7 @@ from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -36,10 +37,10 @@ _MOST_FURTHER_CAUSES: Final = 10
 _MOST_AFFECTED: Final = 20
 _NEVER_ACCEPTED: Final = frozenset(
     {
-        NoticeKind.TRANSACTIONS_LOST,
-        NoticeKind.PRIMARY_SET_BACK,
-        NoticeKind.SEVERAL_PRIMARIES,
-        NoticeKind.UNPUBLISHED_WRITER,
+        FindingKind.TRANSACTIONS_LOST,
+        FindingKind.PRIMARY_SET_BACK,
+        FindingKind.SEVERAL_PRIMARIES,
+        FindingKind.UNPUBLISHED_WRITER,
     }
 )
 """A downtime announces an outage, not damage to the data."""
@@ -298,7 +299,7 @@ class Conditions:
             self.alarm_time = min(alarm_time, self.alarm_time or alarm_time)
         return pb.Condition(
             status=pb.Condition.STATUS_UNKNOWN,
-            reason="no-evidence",
+            reason=FindingKind.NO_EVIDENCE.code,
             evidence=_about(gap.instance, gap.text),
             advice=advice_to_proto(gap.advice),
             instance=str(gap.instance) if gap.instance else "",
@@ -341,7 +342,7 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
         text, advice, channel = finding.seen, finding.advice, finding.channel
     condition = pb.Condition(
         status=pb.Condition.STATUS_FALSE,
-        reason=code_of(finding.kind),
+        reason=finding.kind.code,
         evidence=_about(finding.instance, text),
         advice=advice_to_proto(advice),
         channel=channel,

@@ -12,9 +12,10 @@ from primacy.analysis.v1.analysis_pb2 import RuleTrace, Suppression, Witness
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.checks.outages import ACKNOWLEDGING_REPLICA
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning
+from services.analysis.core.kinds import LOCKS, NOTICES, Notice, Severity, StructureWarning
 from services.analysis.core.model import Finding, Reported
 from services.shared.advice.advice import NO_ADVICE, Advice, FreeDisk, StartServer, WaitUntil, by_hand
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import WaitCause
@@ -217,7 +218,7 @@ def advice_for(kind: FindingKind, subject: Finding | InstanceFacts) -> Advice:
             return _ADVICE.get(kind, NO_ADVICE)
 
 
-_RANKS: Final = {kind: 2 * number for number, kind in enumerate(NoticeKind)}
+_RANKS: Final = {kind: 2 * number for number, kind in enumerate(NOTICES)}
 """Even numbers, so that findings of the decision table can be placed between two notices."""
 
 
@@ -232,8 +233,8 @@ def place_of(finding: Reported) -> tuple[int, int, int, int, int, str, int]:
     comes after the notices about each replica, which name the cause.
     """
     if isinstance(finding, Finding):
-        about_source = finding.kind.name.startswith(("DEAD_", "UNREACHABLE_", "LOCKED_"))
-        like = NoticeKind.SERVER_DOWN if about_source else NoticeKind.NOT_PROTECTED
+        about_source = finding.kind.dead or finding.kind.unreachable or finding.kind in LOCKS
+        like = FindingKind.SERVER_DOWN if about_source else FindingKind.NOT_PROTECTED
         return -severity_of(finding), _RANKS[like] - 1, *finding.place
     return -severity_of(finding), _RANKS[finding.kind], 0, 0, 0, finding.instance.host, finding.instance.port
 

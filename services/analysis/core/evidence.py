@@ -17,13 +17,14 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Witness
 
-from services.analysis.core.kinds import Emergency, FindingKind
+from services.analysis.core.kinds import Emergency, consequence_of
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage
 from services.analysis.core.replica import allowed_silence, lag_of
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.runtime.mapping import duration_to_proto
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import STALE_AFTER, SuspicionCause
@@ -116,7 +117,7 @@ class ProbeRequests:
     def _wanted(self, finding: Finding, now: datetime) -> Iterator[InstanceKey]:
         if finding.skippable or finding.detect_time is None or now < finding.detect_time + PAUSE:
             return
-        for emergency in finding.kind.consequence.emergency:
+        for emergency in consequence_of(finding.kind).emergency:
             match emergency:
                 case Emergency.READ_INSTANCE:
                     yield finding.instance
@@ -201,7 +202,7 @@ class PeerVerdicts:
     def any_reaches(self, key: InstanceKey) -> bool:
         """Return whether an instance responds to another node."""
         kinds = (peer.verdicts[key][0] for peer in self._peers.values() if peer.heard and key in peer.verdicts)
-        return any(not kind.unreachable and not kind.name.startswith("DEAD_") for kind in kinds)
+        return any(not kind.unreachable and not kind.dead for kind in kinds)
 
     def differing(self, key: InstanceKey, kind: FindingKind, since: datetime, now: datetime) -> tuple[Observer, ...]:
         """Return this node and the nodes that have disagreed with it for a while; empty if there are none.
@@ -222,13 +223,15 @@ class PeerVerdicts:
     def actionable_among(self, keys: Sequence[InstanceKey]) -> set[InstanceKey]:
         """Return those of some instances for which a responding node reports an actionable finding."""
         heard = [peer.verdicts for peer in self._peers.values() if peer.heard]
-        return {key for verdicts in heard for key in keys if key in verdicts and verdicts[key][0].actionable}
+        return {
+            key for verdicts in heard for key in keys if key in verdicts and consequence_of(verdicts[key][0]).actionable
+        }
 
     def instances(self) -> Iterator[InstanceKey]:
         """Yield every instance for which a responding node reports an actionable finding."""
         for peer in self._peers.values():
             if peer.heard:
-                yield from (key for key, (kind, _) in peer.verdicts.items() if kind.actionable)
+                yield from (key for key, (kind, _) in peer.verdicts.items() if consequence_of(kind).actionable)
 
 
 def _observer(peer: _Peer, key: InstanceKey, kind: FindingKind) -> Observer:
@@ -240,10 +243,10 @@ def _observer(peer: _Peer, key: InstanceKey, kind: FindingKind) -> Observer:
 
 
 def _standing(ours: FindingKind, theirs: FindingKind) -> ObserverStanding:
-    if theirs.consequence.recovery is ours.consequence.recovery:
+    if consequence_of(theirs).recovery is consequence_of(ours).recovery:
         return ObserverStanding.AGREES
     return ObserverStanding.BLIND if theirs in _BLIND else ObserverStanding.DIFFERS
 
 
 def _differ(ours: FindingKind, theirs: FindingKind) -> bool:
-    return theirs.consequence.recovery is not ours.consequence.recovery
+    return consequence_of(theirs).recovery is not consequence_of(ours).recovery

@@ -1,7 +1,6 @@
-"""The kinds of findings and notices, and their consequences.
+"""The consequences of findings, and notices.
 
-The decision table yields one finding for each server with replicas, and a recovery may exist for it. The value of an
-enum member is its name in orchestrator.
+The decision table yields one finding for each server with replicas, and a recovery may exist for it.
 
 A notice concerns any server or a whole cluster: a problem without an automatic recovery, or a weakness that would cost
 writes or time in a failure. Several notices may exist at once, and none of them starts a recovery. Lists contain both.
@@ -13,68 +12,12 @@ import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import takewhile
 from typing import Final
 
 from services.shared.advice.advice import Advice
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
-
-
-class FindingKind(enum.Enum):
-    """The kind of a finding; the value is its name in orchestrator."""
-
-    NO_PROBLEM = "NoProblem"
-    DEAD_PRIMARY_WITHOUT_REPLICAS = "DeadMasterWithoutReplicas"
-    DEAD_PRIMARY = "DeadMaster"
-    DEAD_PRIMARY_AND_REPLICAS = "DeadMasterAndReplicas"
-    DEAD_PRIMARY_AND_SOME_REPLICAS = "DeadMasterAndSomeReplicas"
-    UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS = "UnreachableMasterWithLaggingReplicas"
-    UNREACHABLE_PRIMARY = "UnreachableMaster"
-    LOCKED_SEMI_SYNC_PRIMARY = "LockedSemiSyncMaster"
-    LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS = "LockedSemiSyncMasterHypothesis"
-    PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS = "MasterWithTooManySemiSyncReplicas"
-    READ_ONLY_PRIMARY = "NoWriteableMasterStructureWarning"
-    PRIMARY_SINGLE_REPLICA_NOT_REPLICATING = "MasterSingleReplicaNotReplicating"
-    PRIMARY_SINGLE_REPLICA_DEAD = "MasterSingleReplicaDead"
-    ALL_PRIMARY_REPLICAS_NOT_REPLICATING = "AllMasterReplicasNotReplicating"
-    ALL_PRIMARY_REPLICAS_NOT_REPLICATING_OR_DEAD = "AllMasterReplicasNotReplicatingOrDead"
-    DEAD_CO_PRIMARY = "DeadCoMaster"
-    DEAD_CO_PRIMARY_AND_SOME_REPLICAS = "DeadCoMasterAndSomeReplicas"
-    UNREACHABLE_CO_PRIMARY = "UnreachableCoMaster"
-    ALL_CO_PRIMARY_REPLICAS_NOT_REPLICATING = "AllCoMasterReplicasNotReplicating"
-    DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA_FAILING_TO_CONNECT = "DeadIntermediateMasterWithSingleReplicaFailingToConnect"
-    DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA = "DeadIntermediateMasterWithSingleReplica"
-    DEAD_INTERMEDIATE = "DeadIntermediateMaster"
-    DEAD_INTERMEDIATE_AND_SOME_REPLICAS = "DeadIntermediateMasterAndSomeReplicas"
-    DEAD_INTERMEDIATE_AND_REPLICAS = "DeadIntermediateMasterAndReplicas"
-    UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS = "UnreachableIntermediateMasterWithLaggingReplicas"
-    UNREACHABLE_INTERMEDIATE = "UnreachableIntermediateMaster"
-    ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD = "AllIntermediateMasterReplicasFailingToConnectOrDead"
-    ALL_INTERMEDIATE_REPLICAS_NOT_REPLICATING = "AllIntermediateMasterReplicasNotReplicating"
-    BINLOG_SERVER_FAILING_TO_CONNECT_TO_PRIMARY = "BinlogServerFailingToConnectToMaster"
-    FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY = "FirstTierReplicaFailingToConnectToMaster"
-    DEAD_GROUP_MEMBER_WITH_REPLICAS = "DeadReplicationGroupMemberWithReplicas"
-    PRIMARY_WITHOUT_REPLICAS = "MasterWithoutReplicas"
-    """Exists only for its orchestrator name; no rule produces it."""
-    # orchestrator lacks these two; hooks get names in its style.
-    PRIMARY_CANNOT_COMMIT = "MasterCannotCommit"
-    STALLED_PRIMARY = "StalledMaster"
-
-    @property
-    def orchestrator_code(self) -> str:
-        return self.value
-
-    @property
-    def unreachable(self) -> bool:
-        """Whether the server does not respond, and does not count as dead."""
-        return self.name.startswith("UNREACHABLE_")
-
-    @property
-    def consequence(self) -> Consequence:
-        return CONSEQUENCES.get(self, _NOTHING)
-
-    @property
-    def actionable(self) -> bool:
-        return self.consequence.actionable
 
 
 class StructureWarning(enum.Enum):
@@ -184,6 +127,10 @@ CONSEQUENCES: Final[Mapping[FindingKind, Consequence]] = {
 """A kind that is not listed is only reported: no detection, no recovery, no extra probes."""
 
 
+def consequence_of(kind: FindingKind) -> Consequence:
+    return CONSEQUENCES.get(kind, _NOTHING)
+
+
 class Severity(enum.IntEnum):
     """The severity of a finding or notice."""
 
@@ -195,48 +142,43 @@ class Severity(enum.IntEnum):
     """Writes are or may be refused or lost; an operator should check it now."""
 
 
-class NoticeKind(enum.Enum):
-    """The kinds of notices, the most important first; the value is a short description."""
-
-    NO_WRITABLE_PRIMARY = "no server accepts writes"
-    TRANSACTIONS_LOST = "the primary lacks transactions that a client may rely on"
-    PRIMARY_SET_BACK = "the position of a primary went backwards"
-    SEVERAL_PRIMARIES = "several servers accept writes"
-    UNPUBLISHED_WRITER = "a server other than the published primary accepts writes"
-    SERVER_DOWN = "a server does not respond"
-    PROBER_REFUSED = "a server cannot be read because of the configuration of primacy"
-    SERVER_UNMONITORED = "a replica or a group member was never read"
-    GROUP_MEMBER_NOT_ONLINE = "a member of a group is not online"
-    GREY_FAILURE = "a server responds but is impaired"
-    REPLICA_BROKEN = "replication has stopped with an error"
-    REPLICA_NOT_RECEIVING = "a replica receives nothing"
-    REPLICA_NOT_APPLYING = "a replica applies nothing"
-    REPLICA_STRANDED = "a replica does not receive the transactions of the primary"
-    REPLICA_LAGS = "a replica lags"
-    UPSTREAM_NOT_RUNNING = "the primary does not import from an upstream"
-    UPSTREAM_NOT_ACCEPTED = "an import would not move to a new primary"
-    NOT_PROTECTED = "no replica may be promoted"
-    ERRANT_TRANSACTIONS = "a server has transactions that its primary lacks"
-    UNACKNOWLEDGED_TRANSACTIONS = "a former primary has transactions that no client saw committed"
-    CAN_REJOIN = "a former primary does not replicate"
-    DETACHED = "a replica has no source"
-    DURABILITY_REDUCED = "commits are not protected as the policy requires, or as before"
-    GTID_INCOMPLETE = "the change to GTIDs is not complete"
-    SEVERAL_WRITABLE = "a replica is not read-only"
-    REPLICA_UNFIT = "a replica may not be promoted"
-    SEEN_TWICE = "two servers have the same server UUID"
-    ADDRESS_CHANGED = "the address of a server has changed"
-    READING_INCOMPLETE = "a server rejects some queries of probes"
-    PARTIAL_PARTITION = "a server does not respond to this node, and replicas receive from it"
-    OBSERVERS_DISAGREE = "the nodes disagree about a server"
-
-
-AnyKind = FindingKind | NoticeKind
-
-
-def code_of(kind: enum.Enum) -> str:
-    """Return the code of a problem as all output spells it: `replica-broken`."""
-    return kind.name.lower().replace("_", "-")
+NOTICES: Final[Mapping[FindingKind, str]] = {
+    _K.NO_WRITABLE_PRIMARY: "no server accepts writes",
+    _K.TRANSACTIONS_LOST: "the primary lacks transactions that a client may rely on",
+    _K.PRIMARY_SET_BACK: "the position of a primary went backwards",
+    _K.SEVERAL_PRIMARIES: "several servers accept writes",
+    _K.UNPUBLISHED_WRITER: "a server other than the published primary accepts writes",
+    _K.SERVER_DOWN: "a server does not respond",
+    _K.PROBER_REFUSED: "a server cannot be read because of the configuration of primacy",
+    _K.SERVER_UNMONITORED: "a replica or a group member was never read",
+    _K.GROUP_MEMBER_NOT_ONLINE: "a member of a group is not online",
+    _K.GREY_FAILURE: "a server responds but is impaired",
+    _K.REPLICA_BROKEN: "replication has stopped with an error",
+    _K.REPLICA_NOT_RECEIVING: "a replica receives nothing",
+    _K.REPLICA_NOT_APPLYING: "a replica applies nothing",
+    _K.REPLICA_STRANDED: "a replica does not receive the transactions of the primary",
+    _K.REPLICA_LAGS: "a replica lags",
+    _K.UPSTREAM_NOT_RUNNING: "the primary does not import from an upstream",
+    _K.UPSTREAM_NOT_ACCEPTED: "an import would not move to a new primary",
+    _K.NOT_PROTECTED: "no replica may be promoted",
+    _K.ERRANT_TRANSACTIONS: "a server has transactions that its primary lacks",
+    _K.UNACKNOWLEDGED_TRANSACTIONS: "a former primary has transactions that no client saw committed",
+    _K.CAN_REJOIN: "a former primary does not replicate",
+    _K.DETACHED: "a replica has no source",
+    _K.DURABILITY_REDUCED: "commits are not protected as the policy requires, or as before",
+    _K.GTID_INCOMPLETE: "the change to GTIDs is not complete",
+    _K.SEVERAL_WRITABLE: "a replica is not read-only",
+    _K.REPLICA_UNFIT: "a replica may not be promoted",
+    _K.SEEN_TWICE: "two servers have the same server UUID",
+    _K.ADDRESS_CHANGED: "the address of a server has changed",
+    _K.READING_INCOMPLETE: "a server rejects some queries of probes",
+    _K.PARTIAL_PARTITION: "a server does not respond to this node, and replicas receive from it",
+    _K.OBSERVERS_DISAGREE: "the nodes disagree about a server",
+}
+"""The kinds of notices with a short description, the most important first."""
+VERDICTS: Final = tuple(takewhile(lambda kind: kind not in NOTICES, (kind for kind in _K if kind is not _K.UNKNOWN)))
+"""The kinds of the decision table, which `FindingKind` lists first."""
+LOCKS: Final = frozenset({_K.LOCKED_SEMI_SYNC_PRIMARY, _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS})
 
 
 class Claim(enum.Enum):
@@ -261,7 +203,7 @@ class Notice:
         detect_time: When it was detected; None = just now.
     """
 
-    kind: NoticeKind
+    kind: FindingKind
     cluster_id: str
     instance: InstanceKey
     seen: str

@@ -13,11 +13,12 @@ from datetime import datetime, timedelta
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning
+from services.analysis.core.kinds import Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.shared.registry.observers import Observation
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate
@@ -198,7 +199,7 @@ class FindingChanges:
     clusters: tuple[ClusterConditions, ...] = ()
 
 
-def kind_to_proto(kind: FindingKind | NoticeKind) -> analysis_pb2.FindingKind.ValueType:
+def kind_to_proto(kind: FindingKind) -> analysis_pb2.FindingKind.ValueType:
     return analysis_pb2.FindingKind.Value(f"FINDING_KIND_{kind.name}")
 
 

@@ -22,20 +22,21 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.conditions import Conditions
 from services.analysis.core.evidence import PeerVerdicts
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
+from services.analysis.core.kinds import NOTICES, Notice, consequence_of
 from services.analysis.core.model import AnalysisLimits, Finding, Reported, Verdicts
 from services.analysis.core.progress import Progress, advance
 from services.analysis.core.registry import EndedRecovery, RegistryView
 from services.analysis.core.replica import in_downtime
 from services.analysis.core.view import ClusterContext, ClusterView, TopologyView
 from services.shared.registry.observers import Observer
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
 
 _DURATION: Final = re.compile(r"\b[\d.]{1,20} (?:ms|s|min|h)\b")
-_CHECKS: Final = tuple((kind, PROBLEMS[kind].check) for kind in NoticeKind)
-_OF_POSITIONS: Final = (NoticeKind.REPLICA_BROKEN, NoticeKind.REPLICA_LAGS, NoticeKind.ERRANT_TRANSACTIONS)
+_CHECKS: Final = tuple((kind, PROBLEMS[kind].check) for kind in NOTICES)
+_OF_POSITIONS: Final = (FindingKind.REPLICA_BROKEN, FindingKind.REPLICA_LAGS, FindingKind.ERRANT_TRANSACTIONS)
 """The notices that can begin through new positions alone, while all conditions are true."""
 
 
@@ -130,7 +131,7 @@ class Notices:
         return {notice.instance for notice in old ^ new}
 
 
-def _identity(notice: Notice) -> tuple[NoticeKind, InstanceKey]:
+def _identity(notice: Notice) -> tuple[FindingKind, InstanceKey]:
     return notice.kind, notice.instance
 
 
@@ -228,7 +229,9 @@ class Reviewer:
             remaining -= len(self._view.members(cluster_id))
             del self._moved[cluster_id]
             self._due.setdefault(cluster_id, False)
-        doubted = {key for key, kind in judged.items() if kind.actionable} | set(self._peers.instances())
+        doubted = {key for key, kind in judged.items() if consequence_of(kind).actionable} | set(
+            self._peers.instances()
+        )
         self.note(doubted)
 
     def review(
@@ -308,7 +311,7 @@ class Reviewer:
         self, members: Sequence[InstanceKey], judged: Mapping[InstanceKey, FindingKind], now: datetime
     ) -> dict[InstanceKey, tuple[Observer, ...]]:
         """Return the verdicts of all nodes for those instances on which they disagree."""
-        actionable = {key for key in members if key in judged and judged[key].actionable}
+        actionable = {key for key in members if key in judged and consequence_of(judged[key]).actionable}
         actionable |= self._peers.actionable_among(members)
         held = {key: self._verdicts.since(key) for key in sorted(actionable)}
         differing = {

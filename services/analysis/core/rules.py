@@ -5,8 +5,8 @@ primary itself, and for asynchronous replicas of a member, its death is like tha
 
 A rule with a new kind of finding needs:
 
-- the kind and its consequence in `kinds.py`, its severity in `checks/catalogue.py`, its sentence in `description.py`;
-- a value of `FindingKind` in `protos/`;
+- its consequence in `kinds.py`, its severity in `checks/catalogue.py`, its sentence in `description.py`;
+- a value of `FindingKind`, in `shared/topology/findings.py` and in `protos/`;
 - if a recovery exists for it, an entry in `RECOVERABLE` in `services/recovery/core/model/finding.py`.
 """
 
@@ -20,9 +20,10 @@ from primacy.analysis.v1.analysis_pb2 import RuleTrace
 
 from services.analysis.core import predicates as when
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import FindingKind, StructureWarning
+from services.analysis.core.kinds import StructureWarning
 from services.analysis.core.model import kind_to_proto
 from services.analysis.core.predicates import Condition
+from services.shared.topology.findings import FindingKind
 
 
 def all_hold(conditions: Sequence[Condition], instance_facts: InstanceFacts) -> bool:

@@ -12,9 +12,10 @@ from primacy.analysis.v1.analysis_pb2 import Suppression
 
 from services.analysis.core.description import advice_for
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import FindingKind, StructureWarning
+from services.analysis.core.kinds import StructureWarning, consequence_of
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
+from services.shared.topology.findings import FindingKind
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +48,7 @@ def why_skipped(verdict: Verdict) -> Iterator[Suppression]:
     if facts.downtimed:
         advice = Advice.of(WaitUntil("the downtime ends")) | by_hand("start a recovery by hand")
         yield _suppression("downtime", "it is in downtime", advice)
-    if verdict.kind.consequence.about_replicas and facts.counts.replicas == facts.counts.downtimed:
+    if consequence_of(verdict.kind).about_replicas and facts.counts.replicas == facts.counts.downtimed:
         reason = "the finding is only about its replicas, which are all in downtime"
         yield _suppression("replicas_downtime", reason, by_hand("end the downtime of one replica"))
 
@@ -55,8 +56,8 @@ def why_skipped(verdict: Verdict) -> Iterator[Suppression]:
 def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
     """Yield the reasons for which a problem is reported, but is not actionable."""
     facts, kind = verdict.instance_facts, verdict.kind
-    if not kind.actionable and not verdict.clean:
-        recovery = kind.consequence.recovery
+    if not consequence_of(kind).actionable and not verdict.clean:
+        recovery = consequence_of(kind).recovery
         reason = (
             f"the recovery for {kind.value} is: {recovery.value}"
             if recovery

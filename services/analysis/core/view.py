@@ -17,7 +17,6 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
-from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import TopologyDelta
 from services.analysis.core.progress import Progress
 from services.analysis.core.registry import EndedRecovery
@@ -29,6 +28,7 @@ from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -353,7 +353,7 @@ class ClusterView:
         Until its timeout, an IO thread reports a connection to a dead source: the decision table has examined that.
         """
         judged = self.context.judged.get(key)
-        if judged is not None and judged.name.startswith("DEAD_"):
+        if judged is not None and judged.dead:
             return []
         return [
             replica.key

@@ -40,7 +40,7 @@ from services.ctl.text import (
     wrapped,
 )
 from services.ctl.views.advice import advice_lines
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import code_for
 from services.shared.topology.reading import STALE_AFTER
 
 

@@ -41,7 +41,7 @@ from services.ctl.views.plan import (
     steps_lines,
     unfinished_lines,
 )
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import code_for
 
 _AUTOMATIC: Final = "automatic"
 """`started_by` of a recovery that no caller requested."""

@@ -46,6 +46,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.system import new_uuid
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -442,7 +443,7 @@ class RecoveryApp:
 
     def gates_ahead(self, primary: Instance, observation: Observation) -> list[Closed]:
         """Return the gates of its cluster that would be closed if a primary failed now, and these nodes saw that."""
-        dead = Finding(primary.cluster_id, "", primary.key, "DEAD_PRIMARY", "DeadMaster", True, primary.server_uuid)
+        dead = Finding(primary.cluster_id, "", primary.key, FindingKind.DEAD_PRIMARY, True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)
         return closed_gates(dead, replace(self._gate_context(dead, with_brake=False), vetoed=""))  # No hook has run.
 

@@ -68,7 +68,6 @@ from services.recovery.health.routers import ROUTER_FAILING
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
-from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -406,7 +405,7 @@ class Requests:
             way_out = finding.advice.text or "a person"
             if known is not None and known.reading.last_seen_time is None:
                 way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
-            return f"no recovery exists for {code_for(finding.orchestrator_code)}; to resolve it: {way_out}"
+            return f"no recovery exists for {finding.kind.code}; to resolve it: {way_out}"
         return f"`primacy explain {failed}` shows why"
 
     async def plan(

@@ -26,6 +26,7 @@ from services.recovery.core.safety.loss import previous_reading, with_actual_los
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate, renewed
@@ -39,7 +40,7 @@ T = TypeVar("T")
 _EVER: Final = datetime.max.replace(tzinfo=UTC)
 _FAILOVER: Final = timedelta(seconds=2)
 """Most failovers end within this time."""
-_UNCONFIRMED: Final = ("UNREACHABLE_PRIMARY", "UNREACHABLE_CO_PRIMARY")
+_UNCONFIRMED: Final = (FindingKind.UNREACHABLE_PRIMARY, FindingKind.UNREACHABLE_CO_PRIMARY)
 """The findings about a dead primary until its replicas have confirmed the failure."""
 _WHOLE: Final = ""
 """Key for the versions of all clusters."""
@@ -256,7 +257,7 @@ class NodeState:
             self.findings.pop(key, None)
         taken = tuple(changed)
         for finding in taken:
-            if finding.kind == "NO_PROBLEM":
+            if finding.kind is FindingKind.NO_PROBLEM:
                 self.findings.pop(finding.instance, None)
             else:
                 self.findings[finding.instance] = finding

@@ -56,6 +56,7 @@ from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.convert import upstream_to_proto
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster as DiscoveredCluster
@@ -430,7 +431,12 @@ class HealthMonitor:
                     cause.advice.CopyFrom(advice_to_proto(_NOT_REHEARSED))
             return conditions
         problems = [
-            Problem(cause.reason, InstanceKey.parse(cause.instance), cause.channel, advice_from_proto(cause.advice))
+            Problem(
+                FindingKind.from_code(cause.reason),
+                InstanceKey.parse(cause.instance),
+                cause.channel,
+                advice_from_proto(cause.advice),
+            )
             for cause in causes
         ]
         with budget.charged():

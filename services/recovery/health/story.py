@@ -19,7 +19,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.recovery.core.advice.rejoin import needs_account
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
-from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
@@ -33,6 +33,7 @@ from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
@@ -42,7 +43,7 @@ _NEWS_FOR: Final = timedelta(days=1)
 """How long a promotion is part of the story."""
 _MOST_PROBLEMS: Final = 4
 _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
-_SECOND_WRITER: Final = ("several-primaries", "unpublished-writer")
+_SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLISHED_WRITER.code)
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
 _HOLD: Final = "anti-flapping"
 _LASTING: Final = (_HOLD, "no-fencing-hook", "no-replication-account", "starts-writable")
@@ -266,7 +267,11 @@ def _outage(
 def _why_unread(health: pb.ClusterHealth, writable: Condition, causes: Sequence[Condition]) -> Condition | None:
     """Return the finding that explains why `Writable` lacks evidence, if there is one."""
     silent = [cause for cause in causes if cause.reason.startswith("unreachable-") and cause.instance == health.primary]
-    refused = [cause for cause in causes if cause.reason == "prober-refused" and cause.instance == writable.instance]
+    refused = [
+        cause
+        for cause in causes
+        if cause.reason == FindingKind.PROBER_REFUSED.code and cause.instance == writable.instance
+    ]
     return next(iter(silent or refused), None)
 
 
@@ -317,9 +322,10 @@ def _urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, int, bool]:
 
 def _is_about_down(cause: Condition, facts: ClusterFacts) -> bool:
     """Return whether a cause is a server that is down. Probes of such a server back off, so its reading may be old."""
-    is_unread = cause.type == Condition.TYPE_MONITORED and cause.reason in ("server-down", "no-evidence")
+    kind = FindingKind.from_code(cause.reason)
+    is_unread = cause.type == Condition.TYPE_MONITORED and kind in (FindingKind.SERVER_DOWN, FindingKind.NO_EVIDENCE)
     is_replaced = cause.instance in map(str, facts.cluster.replaced)  # Its replicas may still be pointed at it.
-    is_dead = cause.reason.startswith(("dead-primary", "dead-co-primary")) and is_replaced
+    is_dead = (kind.dead_primary or RECOVERABLE.get(kind) is RecoveryKind.DEAD_CO_PRIMARY) and is_replaced
     return (is_unread or is_dead) and facts.down(cause.instance) is not None
 
 

@@ -78,6 +78,7 @@ from services.shared.runtime.mapping import (
 )
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto, upstream_from_proto, upstream_to_proto
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 _LONGEST_SET: Final = 40_000
@@ -194,6 +195,10 @@ _recovery_to_proto, _recovery_from_proto = mapping(
     Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid", "expected_version": ""}
 )
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
+FINDING_KINDS: Final = {
+    number: FindingKind.__members__.get(name.removeprefix("FINDING_KIND_"), FindingKind.UNKNOWN)
+    for name, number in analysis_pb2.FindingKind.items()
+}
 blocked_to_proto = mapping(BlockedFinding, pb.BlockedFinding)[0]
 attempt_to_proto = mapping(Attempt, pb.Attempt)[0]
 
@@ -485,17 +490,11 @@ def lease_from_proto(token: int, message: lease_pb2.LeaseValidity) -> LeaseState
 
 
 def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
-    """Return a finding; an unknown kind gets its number as name, and has no recovery."""
-    try:
-        kind = analysis_pb2.FindingKind.Name(message.kind).removeprefix("FINDING_KIND_")
-    except ValueError:
-        kind = str(message.kind)
     return Finding(
         cluster_id=message.cluster_id,
         cluster_alias=message.cluster_alias,
         instance=key_from_proto(message.instance),
-        kind=kind,
-        orchestrator_code=message.orchestrator_code,
+        kind=FINDING_KINDS.get(message.kind, FindingKind.UNKNOWN),
         actionable=message.actionable,
         server_uuid=message.server_uuid,
         description=message.description,

@@ -21,7 +21,7 @@ from services.recovery.core.decision.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.messages.convert import kind_from_proto, state_from_proto
+from services.recovery.messages.convert import FINDING_KINDS, kind_from_proto, state_from_proto
 from services.shared.advice.convert import advice_from_proto
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.errors import InvalidField, parse_all
@@ -207,11 +207,10 @@ def problems_from_request(request: health_pb2.AdviseRequest) -> list[tuple[str, 
         raise InvalidField("findings", f"has more than {_MOST_FINDINGS} entries")
     try:
         return [(finding.cluster_id, _problem_of(finding)) for finding in request.findings]
-    except (ValueError, OverflowError):
+    except (KeyError, ValueError, OverflowError):
         raise InvalidField("findings", "has an unknown kind, or advice with an invalid endpoint or time") from None
 
 
 def _problem_of(finding: analysis_pb2.Finding) -> Problem:
-    code = analysis_pb2.FindingKind.Name(finding.kind).removeprefix("FINDING_KIND_").lower().replace("_", "-")
     server = key_from_request(finding.instance, "findings.instance")
-    return Problem(code, server, finding.channel, advice_from_proto(finding.advice))
+    return Problem(FINDING_KINDS[finding.kind], server, finding.channel, advice_from_proto(finding.advice))

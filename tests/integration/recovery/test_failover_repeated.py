@@ -13,6 +13,7 @@ from lab.replication import has_received_all
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.step import RecoveryState
 from services.shared.mysql.privileges import Task
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.lab_node import LabNode
 from tests.support.recovery.lab_world import LabWorld, is_writable, key_of
 from tests.support.recovery.topologies import CLUSTER
@@ -36,7 +37,7 @@ async def test_failover_succeeds_once_the_backup_has_ended_that_kept_the_only_re
             await node_state.look()
             p.kill()
             async with node.acting():
-                node.find(Finding(CLUSTER, "shop", key_of(p), "DEAD_PRIMARY", "DeadMaster", actionable=True))
+                node.find(Finding(CLUSTER, "shop", key_of(p), FindingKind.DEAD_PRIMARY, actionable=True))
                 first = await node.closed(1)
                 assert first.recovery.state is RecoveryState.FAILED
                 assert "did not apply its relay log" in first.recovery.error

@@ -10,6 +10,7 @@ from uuid import NAMESPACE_DNS, uuid5
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.finding import Finding
 from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -72,7 +73,7 @@ class LargeFleet:
     def findings(self) -> list[Finding]:
         """Return a finding for each server that does not respond; those of primaries call for a recovery."""
         return [
-            Finding(each.cluster_id, "", each.key, "DEAD_PRIMARY", "DeadMaster", actionable=True)
+            Finding(each.cluster_id, "", each.key, FindingKind.DEAD_PRIMARY, actionable=True)
             for each in self.primaries
             if not each.reading.last_check_valid
         ]

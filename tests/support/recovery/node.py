@@ -24,6 +24,7 @@ from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.fleet import FakeFleet
@@ -31,7 +32,7 @@ from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica
 
-FINDING: Final = Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True)
+FINDING: Final = Finding(CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, actionable=True)
 
 
 class FakeFencers:

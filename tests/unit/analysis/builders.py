@@ -8,11 +8,11 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from services.analysis.core.instance_facts import InstanceFacts, circumstances_of
-from services.analysis.core.kinds import FindingKind
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.rules import judge
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading

@@ -12,9 +12,10 @@ from typing import Any, Final
 
 from google.protobuf import json_format
 
-from services.analysis.core.kinds import FindingKind, StructureWarning
+from services.analysis.core.kinds import StructureWarning
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import snapshot_to_proto
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading

@@ -8,7 +8,6 @@ from datetime import timedelta
 import pytest
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.kinds import AnyKind, FindingKind, NoticeKind
 from services.analysis.core.model import (
     AnalysisLimits,
     Finding,
@@ -18,6 +17,7 @@ from services.analysis.core.model import (
     kind_to_proto,
 )
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
@@ -37,7 +37,6 @@ from tests.unit.analysis.builders import (
 )
 
 K = FindingKind
-N = NoticeKind
 WAITING = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=1, clients=0)
 
 
@@ -306,7 +305,7 @@ class TestChangelog:
     """What was found before."""
 
     @staticmethod
-    def told(analyst: Analyst) -> list[tuple[AnyKind, AnyKind, float]]:
+    def told(analyst: Analyst) -> list[tuple[FindingKind, FindingKind, float]]:
         """Return the changes, oldest first, each with how long the finding before had held."""
         changes = analyst.changelog.changes(None, None)
         assert [change.number for change in changes] == list(range(len(changes), 0, -1))
@@ -401,14 +400,14 @@ def test_everything_that_is_found_of_an_instance_is_sent_together(analyst: Analy
     assert [each.kind for each in analyst.reported()] == [K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING]
     changes = analyst.review(at(1))
     assert changes is not None
-    assert [(each.instance.host, each.kind) for each in changes.changed] == [("db1", N.REPLICA_NOT_RECEIVING)]
+    assert [(each.instance.host, each.kind) for each in changes.changed] == [("db1", K.REPLICA_NOT_RECEIVING)]
     assert analyst.review(at(2)) is None, "nothing has changed"
 
     lone = replace(a_primary(seconds=3, read_only=True), server_uuid="uuid-0")
     assert analyst.take(delta(lone), at(3)) is not None
     changes = analyst.review(at(4))
     assert changes is not None
-    assert [each.kind for each in changes.changed] == [N.NO_WRITABLE_PRIMARY, K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING]
+    assert [each.kind for each in changes.changed] == [K.NO_WRITABLE_PRIMARY, K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING]
 
     analyst.take(delta(a_primary(seconds=5), a_replica(1, seconds=5)), at(5))
     changes = analyst.review(at(6))
@@ -423,11 +422,11 @@ def test_a_replaced_primary_without_replicas_is_a_server_that_is_down_and_no_dea
     topology = replace(a_topology(a_primary(answers=False), successor), clusters={"c1": published})
     analyst.take(topology, START)
     analyst.review(at(1))
-    assert [each.kind for each in analyst.reported()] == [N.SERVER_DOWN, N.NOT_PROTECTED]
+    assert [each.kind for each in analyst.reported()] == [K.SERVER_DOWN, K.NOT_PROTECTED]
     explanation = analyst.explain(PRIMARY, at(1))
     assert explanation is not None
     assert next(suppression.name for suppression in explanation.suppressions) == "replaced"
-    assert [each.kind for each in explanation.notices] == [N.SERVER_DOWN]
+    assert [each.kind for each in explanation.notices] == [K.SERVER_DOWN]
 
 
 def test_a_replica_that_cannot_connect_to_its_dead_primary_is_not_called_replaced(analyst: Analyst) -> None:
@@ -448,7 +447,7 @@ def test_what_was_an_alarm_is_remembered_with_its_end_and_how_long_it_held(analy
     analyst.review(at(31))
     (change,) = analyst.changelog.changes(None, InstanceKey("db1", 3306))
     assert (change.before, change.after, change.time, change.lasted) == (
-        N.REPLICA_BROKEN,
+        K.REPLICA_BROKEN,
         K.NO_PROBLEM,
         at(31),
         timedelta(seconds=30),

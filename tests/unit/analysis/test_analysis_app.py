@@ -14,7 +14,6 @@ from primacy.discovery.v1 import discovery_pb2
 from lab.eventually import eventually
 from services.analysis.app import AnalysisApp
 from services.analysis.core.analyst import TopologyEvent
-from services.analysis.core.kinds import AnyKind, FindingKind
 from services.analysis.core.model import AnalysisLimits, FindingChanges, TopologyDelta, TopologyProgress
 from services.shared.runtime.errors import (
     ClusterUnknown,
@@ -23,6 +22,7 @@ from services.shared.runtime.errors import (
     InvalidField,
     WatcherTooSlow,
 )
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
@@ -91,7 +91,7 @@ class Desk:
         """Return the time the test has set."""
         return self.now
 
-    def kinds(self) -> list[AnyKind]:
+    def kinds(self) -> list[FindingKind]:
         """Return what is listed."""
         return [finding.kind for finding in self.app.list_findings("", 0, "")[0]]
 

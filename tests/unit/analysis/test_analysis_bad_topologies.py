@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.analysis.offline import main
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading

@@ -8,12 +8,12 @@ from datetime import timedelta
 import pytest
 
 from services.analysis.core.instance_facts import is_analysed
-from services.analysis.core.kinds import FindingKind
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.replica import is_primary
 from services.analysis.core.rules import trace
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading

@@ -14,7 +14,7 @@ from primacy.discovery.v1 import discovery_pb2
 from services.analysis import convert
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.description import advice_for, describe
-from services.analysis.core.kinds import Emergency, FindingKind, Notice, NoticeKind, RecoveryClass, Severity
+from services.analysis.core.kinds import NOTICES, VERDICTS, Emergency, Notice, RecoveryClass, Severity, consequence_of
 from services.analysis.core.model import (
     AnalysisLimits,
     FindingChanges,
@@ -31,6 +31,7 @@ from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_from_proto, snapshot_to_proto
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, Reading
@@ -93,15 +94,15 @@ ALIASES = {
 
 
 def test_every_kind_has_its_message_value_and_the_name_users_know() -> None:
-    assert {kind_to_proto(kind): kind.orchestrator_code for kind in FindingKind} == ALIASES
-    notices = {kind_to_proto(kind) for kind in NoticeKind}
+    assert {kind_to_proto(kind): kind.orchestrator_code for kind in VERDICTS} == ALIASES
+    notices = {kind_to_proto(kind) for kind in NOTICES}
     assert set(pb.FindingKind.values()) == {0, *ALIASES, *notices}
     assert {int(severity) for severity in pb.Severity.values()} == {0, *Severity}
 
 
-@pytest.mark.parametrize("kind", [kind for kind in FindingKind if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
+@pytest.mark.parametrize("kind", [kind for kind in VERDICTS if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
 def test_out_of_every_finding_leads_a_recovery_or_something_that_is_told(kind: FindingKind) -> None:
-    assert bool(advice_for(kind, instance_facts(a_primary(), []))) != kind.actionable
+    assert bool(advice_for(kind, instance_facts(a_primary(), []))) != consequence_of(kind).actionable
 
 
 TIMED_OUT = replace(failed_reading(), failure_kind=FailureKind.TIMEOUT)
@@ -135,7 +136,7 @@ def test_start_of_mysqld_is_advised_only_if_it_has_ended(kind: FindingKind, read
     assert advice.options[-1].steps == (StartServer(finding.instance, may_run=may_run),)
 
 
-@pytest.mark.parametrize("kind", FindingKind)
+@pytest.mark.parametrize("kind", VERDICTS)
 def test_every_kind_is_described_with_the_instance(kind: FindingKind) -> None:
     text = describe(kind, (), instance_facts(a_primary(answers=False), [a_replica(1)]))
     assert "db0:3306" in text
@@ -187,7 +188,7 @@ def test_a_finding_goes_out_whole() -> None:
 
 
 def test_a_notice_goes_out_whole_and_is_an_alarm_once_a_restart_would_be_over() -> None:
-    notice = Notice(NoticeKind.SERVER_DOWN, "c1", PRIMARY, "why", by_hand("do this"), "a:1", "", "orders", True, at(2))
+    notice = Notice(FindingKind.SERVER_DOWN, "c1", PRIMARY, "why", by_hand("do this"), "a:1", "", "orders", True, at(2))
     wanted = pb.Finding(
         cluster_id="c1",
         cluster_alias="orders",

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import AnalysisLimits
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState

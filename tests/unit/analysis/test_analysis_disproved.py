@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from services.analysis.core.kinds import FindingKind as K
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind as K
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Evidence, EvidenceKind, Suspicion
 from tests.unit.analysis.builders import State, a_primary, a_replica, at, instance_facts, verdict, with_channel

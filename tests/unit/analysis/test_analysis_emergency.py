@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from services.analysis.core.evidence import ProbeRequests
-from services.analysis.core.kinds import FindingKind
+from services.analysis.core.kinds import VERDICTS
 from services.analysis.core.model import Finding
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 from tests.unit.analysis.builders import PRIMARY, at
 
@@ -32,7 +33,7 @@ READ = {
 }
 
 
-@pytest.mark.parametrize("kind", FindingKind)
+@pytest.mark.parametrize("kind", VERDICTS)
 def test_a_finding_asks_for_what_the_reference_reads(kind: FindingKind) -> None:
     assert ProbeRequests(lambda _: (REPLICA,)).due([finding(kind)], at(2), limit=9) == READ.get(kind, ())
 

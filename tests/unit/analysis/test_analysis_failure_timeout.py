@@ -12,12 +12,12 @@ import pytest
 from lab.nodes.registry_items import policy_item
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.evidence import PeerVerdicts
-from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, PeerVerdict, VerdictChanges
 from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import SemiSync

@@ -11,11 +11,12 @@ import pytest
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import CONSEQUENCES, FindingKind, StructureWarning
+from services.analysis.core.kinds import CONSEQUENCES, VERDICTS, StructureWarning, consequence_of
 from services.analysis.core.replica import GtidKind
 from services.analysis.core.rules import RULES, WARNING_RULES, Rule, WarningRule, judge, warn
 from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
 from services.analysis.offline import read_case
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime
 from tests.unit.analysis.builders import START, a_primary, a_replica, at, instance_facts
 from tests.unit.analysis.examples import FINDINGS, SUPPRESSIONS, WARNINGS, files
@@ -118,7 +119,7 @@ def test_a_warning_ends_with_each_fact_it_rests_on(warning: StructureWarning) ->
 
 def test_findings_without_a_recovery_are_not_actionable() -> None:
     suppressed = {name for name, verdict in verdicts().items() if verdict.clean or any(why_not_actionable(verdict))}
-    assert [kind for kind in FINDINGS if (file_of(kind) in suppressed) == kind.actionable] == []
+    assert [kind for kind in FINDINGS if (file_of(kind) in suppressed) == consequence_of(kind).actionable] == []
 
 
 # Columns of the reference's decision table, by its names.
@@ -171,7 +172,7 @@ ABOUT_REPLICAS = {
 
 
 def test_consequences_are_those_of_the_reference() -> None:
-    told = {kind.value: kind.consequence for kind in FindingKind}
+    told = {kind.value: consequence_of(kind) for kind in VERDICTS}
     assert {code: each.recovery.name for code, each in told.items() if each.recovery} == ACTIONABLE
     assert {code for code, each in told.items() if each.registered} == REGISTERED_ONLY | ACTIONABLE.keys()
     emergencies = {code: [one.name for one in each.emergency] for code, each in told.items() if each.emergency}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from services.analysis.core.checks.catalogue import CATALOGUE, PROBLEMS
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, code_of
+from services.analysis.core.kinds import NOTICES, VERDICTS, Notice, Severity
 from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.analysis.core.view import ClusterContext, ClusterView
@@ -18,7 +18,7 @@ from services.recovery.core.advice.advise import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import FindingKind, code_for
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, Reading, ReadingGap
@@ -46,7 +46,7 @@ from tests.unit.analysis.builders import (
     with_channel,
 )
 
-A = NoticeKind
+K = FindingKind
 P = a_primary()
 R1, R2 = a_replica(1), a_replica(2)
 FORMER = replace(a_primary(), key=InstanceKey("db9", 3306), server_uuid="uuid-9")
@@ -64,12 +64,12 @@ def notices(*instances: Instance, epoch: int = 1, context: ClusterContext = AROU
     return check_cluster(ClusterView(replace(CLUSTER, epoch=epoch), instances, context))
 
 
-def found(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND) -> dict[NoticeKind, list[str]]:
+def found(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND) -> dict[FindingKind, list[str]]:
     """Return what is found, hosts by kind."""
-    hosts: dict[NoticeKind, list[str]] = {}
+    hosts: dict[FindingKind, list[str]] = {}
     for each in notices(*instances, epoch=epoch, context=context):
         assert each.seen
-        assert each.advice or code_of(each.kind) in AUTHORS
+        assert each.advice or each.kind in AUTHORS
         assert each.cluster_id == "c1"
         hosts.setdefault(each.kind, []).append(each.instance.host)
     return hosts
@@ -102,104 +102,104 @@ G0, G1, G2 = (replace(server, channels=(), group=GROUP) for server in (P, R1, R2
 CASES = [
     pytest.param((G0, G1, G2), {}, id="three-online-members"),
     pytest.param(
-        (replace(G0, group=replace(GROUP, members=MEMBERS[:2])), G1), {A.NOT_PROTECTED: ["db0"]}, id="two-members"
+        (replace(G0, group=replace(GROUP, members=MEMBERS[:2])), G1), {K.NOT_PROTECTED: ["db0"]}, id="two-members"
     ),
     pytest.param(
         (G0, G1, replace(G2, group=replace(GROUP, state=GroupMemberState.ERROR))),
-        {A.GROUP_MEMBER_NOT_ONLINE: ["db2"]},
+        {K.GROUP_MEMBER_NOT_ONLINE: ["db2"]},
         id="member-in-error",
     ),
     pytest.param(
         (replace(G0, unread_endpoints=(UnreadEndpoint(R2.key),)), G1),
-        {A.SERVER_UNMONITORED: ["db0"]},
+        {K.SERVER_UNMONITORED: ["db0"]},
         id="unread-member",
     ),
-    pytest.param((REPORTS, R1), {A.SERVER_UNMONITORED: ["db0"]}, id="unread-replica"),
+    pytest.param((REPORTS, R1), {K.SERVER_UNMONITORED: ["db0"]}, id="unread-replica"),
     pytest.param((REPORTS, replace(R1, server_id=7)), {}, id="replica-known-at-another-endpoint"),
     pytest.param(
         (replace(REPORTS, unread_endpoints=(UnreadEndpoint(NOWHERE, excluded=True),)), R1), {}, id="excluded-replica"
     ),
-    pytest.param((replace(P, setback=Setback(START)), R1), {A.PRIMARY_SET_BACK: ["db0"]}, id="set back"),
-    pytest.param((waits(source_status=False), R1), {A.DURABILITY_REDUCED: ["db0"]}, id="fallen-back"),
+    pytest.param((replace(P, setback=Setback(START)), R1), {K.PRIMARY_SET_BACK: ["db0"]}, id="set back"),
+    pytest.param((waits(source_status=False), R1), {K.DURABILITY_REDUCED: ["db0"]}, id="fallen-back"),
     pytest.param((P, R1, R2), {}, id="healthy"),
-    pytest.param((P, replace(R1, read_only=False), R2), {A.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),
+    pytest.param((P, replace(R1, read_only=False), R2), {K.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),
     pytest.param((P, replace(R1, read_only=None), R2), {}, id="not-known-to-be-writable"),
     pytest.param((replace(P, group=MULTI), replace(FORMER, group=MULTI), R1), {}, id="several-primaries-of-a-group"),
     pytest.param(
-        (P, R1, replace(R2, read_only_write_time=START)), {A.UNPUBLISHED_WRITER: ["db2"]}, id="privileged-writes"
+        (P, R1, replace(R2, read_only_write_time=START)), {K.UNPUBLISHED_WRITER: ["db2"]}, id="privileged-writes"
     ),
-    pytest.param((P, R1, R2, FORMER), {A.SEVERAL_PRIMARIES: ["db9"]}, id="former-primary-came-back"),
-    pytest.param((P, R1, R2, FENCED), {A.DETACHED: ["db9"]}, id="follows-no-server"),
-    pytest.param((P, R1, DETACHED), {A.DETACHED: ["db2"]}, id="detached"),
-    pytest.param((a_primary(read_only=True), R1, R2), {A.NO_WRITABLE_PRIMARY: ["db0"]}, id="read-only-primary"),
+    pytest.param((P, R1, R2, FORMER), {K.SEVERAL_PRIMARIES: ["db9"]}, id="former-primary-came-back"),
+    pytest.param((P, R1, R2, FENCED), {K.DETACHED: ["db9"]}, id="follows-no-server"),
+    pytest.param((P, R1, DETACHED), {K.DETACHED: ["db2"]}, id="detached"),
+    pytest.param((a_primary(read_only=True), R1, R2), {K.NO_WRITABLE_PRIMARY: ["db0"]}, id="read-only-primary"),
     pytest.param((a_primary(read_only=None), R1, R2), {}, id="not-known-whether-it-takes-writes"),
     pytest.param(
         (a_primary(answers=False), a_replica(1, State.FAILING), a_replica(2, State.STOPPED)),
-        {A.NO_WRITABLE_PRIMARY: ["db0"], A.SERVER_DOWN: ["db0"]},
+        {K.NO_WRITABLE_PRIMARY: ["db0"], K.SERVER_DOWN: ["db0"]},
         id="dead-primary",
     ),
-    pytest.param((P, DOWN, R2), {A.SERVER_DOWN: ["db1"], A.REPLICA_UNFIT: ["db1"]}, id="one-replica-is-down"),
+    pytest.param((P, DOWN, R2), {K.SERVER_DOWN: ["db1"], K.REPLICA_UNFIT: ["db1"]}, id="one-replica-is-down"),
     pytest.param(
         (P, DOWN),
-        {A.SERVER_DOWN: ["db1"], A.NOT_PROTECTED: ["db0"], A.REPLICA_UNFIT: ["db1"]},
+        {K.SERVER_DOWN: ["db1"], K.NOT_PROTECTED: ["db0"], K.REPLICA_UNFIT: ["db1"]},
         id="the-only-replica-is-down",
     ),
     pytest.param(
         (P, with_channel(R1, sql_state=ThreadState.OFF, sql_errno=1062, sql_error="Duplicate entry"), R2),
-        {A.REPLICA_BROKEN: ["db1"], A.REPLICA_UNFIT: ["db1"]},
+        {K.REPLICA_BROKEN: ["db1"], K.REPLICA_UNFIT: ["db1"]},
         id="applier-error",
     ),
     pytest.param(
         (P, with_channel(R1, io_state=ThreadState.OFF, io_errno=1236, io_error="purged"), R2),
-        {A.REPLICA_BROKEN: ["db1"]},
+        {K.REPLICA_BROKEN: ["db1"]},
         id="receiver-error",
     ),
-    pytest.param((P, with_channel(R1, io_state=ThreadState.OFF), R2), {A.REPLICA_NOT_RECEIVING: ["db1"]}, id="io-off"),
-    pytest.param((P, a_replica(1, State.FAILING), R2), {A.REPLICA_NOT_RECEIVING: ["db1"]}, id="cannot-connect"),
-    pytest.param((P, with_channel(R1, sql_state=ThreadState.OFF), R2), {A.REPLICA_NOT_APPLYING: ["db1"]}, id="sql-off"),
+    pytest.param((P, with_channel(R1, io_state=ThreadState.OFF), R2), {K.REPLICA_NOT_RECEIVING: ["db1"]}, id="io-off"),
+    pytest.param((P, a_replica(1, State.FAILING), R2), {K.REPLICA_NOT_RECEIVING: ["db1"]}, id="cannot-connect"),
+    pytest.param((P, with_channel(R1, sql_state=ThreadState.OFF), R2), {K.REPLICA_NOT_APPLYING: ["db1"]}, id="sql-off"),
     pytest.param(
-        (P, STRANDED, R2, FENCED), {A.REPLICA_STRANDED: ["db1"], A.DETACHED: ["db9"]}, id="below-a-former-primary"
+        (P, STRANDED, R2, FENCED), {K.REPLICA_STRANDED: ["db1"], K.DETACHED: ["db9"]}, id="below-a-former-primary"
     ),
-    pytest.param((P, LAGS, R2), {A.REPLICA_LAGS: ["db1"]}, id="lags"),
+    pytest.param((P, LAGS, R2), {K.REPLICA_LAGS: ["db1"]}, id="lags"),
     pytest.param((P, a_replica(1, lag=10), R2), {}, id="lags-little"),
     pytest.param((P, a_replica(1, lag=3610, delay=3600), R2), {}, id="delayed-on-purpose"),
     pytest.param((P, a_replica(1, lag=None), R2), {}, id="unknown-lag"),
     pytest.param(
         (P, replace(ERRANT, errant_gtid_set=f"{THEIRS}:1-3"), R2),
-        {A.ERRANT_TRANSACTIONS: ["db1"], A.REPLICA_UNFIT: ["db1"]},
+        {K.ERRANT_TRANSACTIONS: ["db1"], K.REPLICA_UNFIT: ["db1"]},
         id="errant",
     ),
-    pytest.param((executed(P, f"{THEIRS}:1-3"), ERRANT, R2), {A.REPLICA_UNFIT: ["db1"]}, id="errant-no-more"),
+    pytest.param((executed(P, f"{THEIRS}:1-3"), ERRANT, R2), {K.REPLICA_UNFIT: ["db1"]}, id="errant-no-more"),
     pytest.param(
         (executed(P, f"{THEIRS}:1-2"), ERRANT, R2),
-        {A.ERRANT_TRANSACTIONS: ["db1"], A.REPLICA_UNFIT: ["db1"]},
+        {K.ERRANT_TRANSACTIONS: ["db1"], K.REPLICA_UNFIT: ["db1"]},
         id="errant-in-part",
     ),
     pytest.param(
-        (replace(P, server_uuid=THEIRS), ERRANT, R2), {A.REPLICA_UNFIT: ["db1"]}, id="an-ancestors-own-are-on-the-way"
+        (replace(P, server_uuid=THEIRS), ERRANT, R2), {K.REPLICA_UNFIT: ["db1"]}, id="an-ancestors-own-are-on-the-way"
     ),
     pytest.param(
         (executed(P, f"{MINE}:1-5"), R1, executed(FENCED, f"{MINE}:1-7")),
-        {A.ERRANT_TRANSACTIONS: ["db9"], A.DETACHED: ["db9"]},
+        {K.ERRANT_TRANSACTIONS: ["db9"], K.DETACHED: ["db9"]},
         id="only-a-server-that-stands-apart-has-them",
     ),
-    pytest.param((P, replace(R1, server_uuid="uuid-2"), R2), {A.SEEN_TWICE: ["db2"]}, id="one-server-twice"),
+    pytest.param((P, replace(R1, server_uuid="uuid-2"), R2), {K.SEEN_TWICE: ["db2"]}, id="one-server-twice"),
     pytest.param((P, replace(R1, server_uuid=""), replace(R2, server_uuid="")), {}, id="unknown-uuids-are-not-equal"),
     pytest.param(
-        (P, replace(R1, log_bin=False)), {A.NOT_PROTECTED: ["db0"], A.REPLICA_UNFIT: ["db1"]}, id="none-is-fit"
+        (P, replace(R1, log_bin=False)), {K.NOT_PROTECTED: ["db0"], K.REPLICA_UNFIT: ["db1"]}, id="none-is-fit"
     ),
     pytest.param((P,), {}, id="one-server-alone"),
     pytest.param((waits(clients=2), R1, R2), {}, id="a-spare"),
     pytest.param((waits(source_status=None), R1, R2), {}, id="semi-sync-not-known"),
     pytest.param((waits(wait_for_replica_count=0, clients=0), R1, R2), {}, id="waits-for-nobody"),
-    pytest.param((replace(P, moved=True), R1), {A.ADDRESS_CHANGED: ["db0"]}, id="moved"),
+    pytest.param((replace(P, moved=True), R1), {K.ADDRESS_CHANGED: ["db0"]}, id="moved"),
     pytest.param(
         (replace(P, reading=replace(P.reading, gaps=(ReadingGap("events", 1142, "denied"),))), R1),
-        {A.READING_INCOMPLETE: ["db0"]},
+        {K.READING_INCOMPLETE: ["db0"]},
         id="gap",
     ),
     *(
-        pytest.param((P, replace(R1, grey=grey), R2), {A.GREY_FAILURE: ["db1"]}, id=name)
+        pytest.param((P, replace(R1, grey=grey), R2), {K.GREY_FAILURE: ["db1"]}, id=name)
         for name, grey in {
             "write-blocked": GreyState(WriteProbeState.BLOCKED),
             "disk-full": GreyState(WriteProbeState.DISK_FULL),
@@ -209,13 +209,13 @@ CASES = [
     ),
     pytest.param(
         (a_primary(answers=False), R1, R2),
-        {A.SERVER_DOWN: ["db0"], A.PARTIAL_PARTITION: ["db0"]},
+        {K.SERVER_DOWN: ["db0"], K.PARTIAL_PARTITION: ["db0"]},
         id="only-replicas-hear-it",
     ),
     *(
         pytest.param(
             (replace(P, reading=replace(failed_reading(), failure_kind=kind)), R1, R2),
-            {A.PROBER_REFUSED: ["db0"], A.PARTIAL_PARTITION: ["db0"]},
+            {K.PROBER_REFUSED: ["db0"], K.PARTIAL_PARTITION: ["db0"]},
             id=kind.value,
         )
         for kind in (
@@ -226,11 +226,11 @@ CASES = [
             FailureKind.NAME_NOT_RESOLVED,
         )
     ),
-    pytest.param((replace(P, upstreams=(IMPORT,)), R1, R2), {A.UPSTREAM_NOT_ACCEPTED: [PRIMARY.host]}, id="import"),
+    pytest.param((replace(P, upstreams=(IMPORT,)), R1, R2), {K.UPSTREAM_NOT_ACCEPTED: [PRIMARY.host]}, id="import"),
     *(
         pytest.param(
             (replace(P, gtid_mode=of_primary), replace(with_channel(R1, gtid_positioning=False), gtid_mode=of_replica)),
-            {A.REPLICA_UNFIT: ["db1"]} | ({A.GTID_INCOMPLETE: [named]} if named else {}),
+            {K.REPLICA_UNFIT: ["db1"]} | ({K.GTID_INCOMPLETE: [named]} if named else {}),
             id=f"by position, gtid_mode {of_primary} and {of_replica}",
         )
         for of_primary, of_replica, named in (
@@ -252,21 +252,21 @@ DISAGREEMENT = {
 
 
 @pytest.mark.parametrize(("instances", "wanted"), CASES)
-def test_what_is_found_of_a_cluster(instances: tuple[Instance, ...], wanted: Mapping[NoticeKind, list[str]]) -> None:
+def test_what_is_found_of_a_cluster(instances: tuple[Instance, ...], wanted: Mapping[FindingKind, list[str]]) -> None:
     assert found(*instances) == wanted
     assert found(*reversed(instances)) == wanted
 
 
 def test_every_kind_has_a_check_and_a_case() -> None:
     raised = {kind for case in CASES for kind in case.values[1]}  # type: ignore[union-attr]
-    of_recoveries = {A.TRANSACTIONS_LOST, A.UNACKNOWLEDGED_TRANSACTIONS, A.CAN_REJOIN}
-    assert raised == set(A) - {A.OBSERVERS_DISAGREE, A.UPSTREAM_NOT_RUNNING, *of_recoveries}
+    of_recoveries = {K.TRANSACTIONS_LOST, K.UNACKNOWLEDGED_TRANSACTIONS, K.CAN_REJOIN}
+    assert raised == set(NOTICES) - {K.OBSERVERS_DISAGREE, K.UPSTREAM_NOT_RUNNING, *of_recoveries}
 
 
 def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     cluster = replace(CLUSTER, epoch=1, upstreams=(Upstream(channel=IMPORT, state=UpstreamState.ACCEPTED),))
     assert [notice.kind for notice in check_cluster(ClusterView(cluster, (P, R1, R2), AROUND))] == [
-        A.UPSTREAM_NOT_RUNNING
+        K.UPSTREAM_NOT_RUNNING
     ]
 
 
@@ -276,7 +276,7 @@ def test_upstream_can_be_accepted_only_in_a_cluster_with_a_record(epoch: int, fi
 
     reported = check_cluster(ClusterView(replace(CLUSTER, epoch=epoch), (importer,), AROUND))
 
-    (remedy,) = (notice.advice.text for notice in reported if notice.kind is A.UPSTREAM_NOT_ACCEPTED)
+    (remedy,) = (notice.advice.text for notice in reported if notice.kind is K.UPSTREAM_NOT_ACCEPTED)
     assert remedy.partition(",")[0] == first
 
 
@@ -287,7 +287,7 @@ def test_remedy_for_a_refused_login_of_an_upstream_names_the_password_file(error
 
     reported = check_cluster(ClusterView(cluster, (importer, R1, R2), AROUND))
 
-    (remedy,) = (notice.advice.text for notice in reported if notice.kind is A.UPSTREAM_NOT_RUNNING)
+    (remedy,) = (notice.advice.text for notice in reported if notice.kind is K.UPSTREAM_NOT_RUNNING)
     assert "the file upstream-importer" in remedy
 
 
@@ -297,12 +297,12 @@ def test_writable_co_primary_that_lacks_an_accepted_upstream_is_reported() -> No
 
     reported = check_cluster(ClusterView(cluster, (writer, replace(R1, co_primary=True)), AROUND))
 
-    assert (A.UPSTREAM_NOT_RUNNING, P.key) in [(notice.kind, notice.instance) for notice in reported]
+    assert (K.UPSTREAM_NOT_RUNNING, P.key) in [(notice.kind, notice.instance) for notice in reported]
 
 
 def test_nodes_that_do_not_see_the_same_are_told_each_with_its_word() -> None:
     (told,) = notices(P, R1, R2, context=replace(AROUND, disagreements=DISAGREEMENT))
-    assert (told.kind, told.instance) == (A.OBSERVERS_DISAGREE, PRIMARY)
+    assert (told.kind, told.instance) == (K.OBSERVERS_DISAGREE, PRIMARY)
     assert told.seen == "node1 finds dead-primary; node2 finds no-problem"
 
 
@@ -321,14 +321,14 @@ def test_nodes_that_do_not_see_the_same_are_told_each_with_its_word() -> None:
     ids=lambda changes: next(iter(changes)),
 )
 def test_a_replica_is_unfit_for_each_reason(changes: dict[str, Any]) -> None:
-    assert found(P, replace(R1, **changes), R2).get(A.REPLICA_UNFIT) == ["db1"]
+    assert found(P, replace(R1, **changes), R2).get(K.REPLICA_UNFIT) == ["db1"]
 
 
 def test_an_unknown_ancestor_proves_nothing_errant() -> None:
     below = replace(ERRANT, channels=(ReplicationChannel(InstanceKey("nowhere", 3306)),))
-    assert A.ERRANT_TRANSACTIONS not in found(P, below)
+    assert K.ERRANT_TRANSACTIONS not in found(P, below)
     ring = replace(P, channels=(ReplicationChannel(ERRANT.key),))
-    assert found(ring, ERRANT)[A.ERRANT_TRANSACTIONS] == ["db1"]
+    assert found(ring, ERRANT)[K.ERRANT_TRANSACTIONS] == ["db1"]
 
 
 def test_a_cluster_of_many_replicas_is_checked_in_time_and_in_few_words() -> None:
@@ -337,14 +337,14 @@ def test_a_cluster_of_many_replicas_is_checked_in_time_and_in_few_words() -> Non
         replace(R1, key=InstanceKey(f"r{number}", 3306), server_uuid=f"u{number}", log_bin=False)
         for number in range(20_000)
     ]
-    (unprotected,) = [each for each in notices(P, *replicas) if each.kind is A.NOT_PROTECTED]
+    (unprotected,) = [each for each in notices(P, *replicas) if each.kind is K.NOT_PROTECTED]
     assert len(unprotected.seen) < 500
 
 
 def test_a_replica_that_reads_from_another_name_of_its_source_is_its_replica() -> None:
     named = replace(a_primary(answers=False), other_endpoints=(InstanceKey("10.0.0.1", 3306),))
     reader = a_replica(1, source=InstanceKey("10.0.0.1", 3306))
-    assert A.PARTIAL_PARTITION in found(named, reader)
+    assert K.PARTIAL_PARTITION in found(named, reader)
 
 
 def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() -> None:
@@ -353,25 +353,25 @@ def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() ->
     stopped = with_channel(
         R1, sql_state=ThreadState.OFF, sql_errno=13121, sql_error=coordinator, failed_workers=(worker,)
     )
-    (broken,) = [each for each in notices(P, stopped, R2) if each.kind is A.REPLICA_BROKEN]
+    (broken,) = [each for each in notices(P, stopped, R2) if each.kind is K.REPLICA_BROKEN]
     assert broken.seen == "its applier has stopped with error 1062: Duplicate entry '7' for key 't.PRIMARY'"
 
 
 def test_what_the_decision_table_says_is_not_repeated() -> None:
     dead, replica = a_primary(answers=False), a_replica(1, State.FAILING)
-    assert found(dead, replica, context=judged(FindingKind.DEAD_PRIMARY)) == {A.NO_WRITABLE_PRIMARY: ["db0"]}
+    assert found(dead, replica, context=judged(FindingKind.DEAD_PRIMARY)) == {K.NO_WRITABLE_PRIMARY: ["db0"]}
     alone = judged(FindingKind.PRIMARY_SINGLE_REPLICA_DEAD)
-    assert A.NOT_PROTECTED not in found(P, DOWN, context=alone)
+    assert K.NOT_PROTECTED not in found(P, DOWN, context=alone)
 
 
 def test_a_replica_receives_from_a_dead_primary_neither_by_another_channel_nor_until_its_timeout() -> None:
     dead, elsewhere = a_primary(answers=False), replace(R1.channels[0], name="x", source=InstanceKey("other", 3306))
     (lost,) = a_replica(1, State.FAILING).channels
     several = replace(R1, channels=(lost, elsewhere))
-    assert found(dead, several)[A.NO_WRITABLE_PRIMARY] == ["db0"]
-    assert A.PARTIAL_PARTITION not in found(dead, several)
+    assert found(dead, several)[K.NO_WRITABLE_PRIMARY] == ["db0"]
+    assert K.PARTIAL_PARTITION not in found(dead, several)
     hung = found(dead, R1, context=judged(FindingKind.DEAD_PRIMARY))
-    assert hung == {A.NO_WRITABLE_PRIMARY: ["db0"]}
+    assert hung == {K.NO_WRITABLE_PRIMARY: ["db0"]}
 
 
 def test_a_member_without_the_majority_of_its_group_takes_no_writes() -> None:
@@ -381,7 +381,7 @@ def test_a_member_without_the_majority_of_its_group_takes_no_writes() -> None:
     )
     group = GroupState("g", True, GroupMemberState.ONLINE, GroupMemberRole.PRIMARY, members=lost)
     (told,) = notices(replace(P, group=group))
-    assert (told.kind, told.instance) == (A.NO_WRITABLE_PRIMARY, PRIMARY)
+    assert (told.kind, told.instance) == (K.NO_WRITABLE_PRIMARY, PRIMARY)
     assert "majority" in told.seen
     assert "group_replication_force_members" in told.advice.text
     assert notices(replace(P, group=replace(group, members=(*lost[:2], replace(lost[0], key=R2.key))))) == ()
@@ -389,7 +389,7 @@ def test_a_member_without_the_majority_of_its_group_takes_no_writes() -> None:
 
 def test_a_server_that_responds_with_an_error_is_not_said_to_be_silent() -> None:
     offline = Reading(failure_kind=FailureKind.REFUSED, error="The server is currently in offline mode")
-    (down,) = (each for each in notices(P, replace(R1, reading=offline), R2) if each.kind is A.SERVER_DOWN)
+    (down,) = (each for each in notices(P, replace(R1, reading=offline), R2) if each.kind is K.SERVER_DOWN)
     assert down.seen == "it responds, but cannot be read (The server is currently in offline mode)"
     assert "start mysqld" not in down.advice.text
 
@@ -400,8 +400,8 @@ def test_only_its_role_shows_that_a_dead_server_was_replaced(role: Role | None, 
     assert ("db0:3306 was promoted in its place" in notice.seen) is is_replaced
 
 
-@pytest.mark.parametrize(("top", "kind"), [(FENCED, A.NO_WRITABLE_PRIMARY), (FORMER, A.UNPUBLISHED_WRITER)])
-def test_source_of_the_recorded_primary_is_not_taken_for_the_primary(top: Instance, kind: NoticeKind) -> None:
+@pytest.mark.parametrize(("top", "kind"), [(FENCED, K.NO_WRITABLE_PRIMARY), (FORMER, K.UNPUBLISHED_WRITER)])
+def test_source_of_the_recorded_primary_is_not_taken_for_the_primary(top: Instance, kind: FindingKind) -> None:
     servers = replace(top, role=Role.REPLICA), replace(a_replica(1, source=top.key), role=Role.PRIMARY)
 
     (notice,) = check_cluster(ClusterView(replace(CLUSTER, primary=None, epoch=2), servers, AROUND))
@@ -412,7 +412,7 @@ def test_source_of_the_recorded_primary_is_not_taken_for_the_primary(top: Instan
 
 def test_a_locked_primary_takes_no_writes() -> None:
     (told,) = notices(P, R1, context=judged(FindingKind.LOCKED_SEMI_SYNC_PRIMARY))
-    assert (told.kind, told.instance) == (A.NO_WRITABLE_PRIMARY, PRIMARY)
+    assert (told.kind, told.instance) == (K.NO_WRITABLE_PRIMARY, PRIMARY)
     assert "acknowledgements" in told.seen
 
 
@@ -420,7 +420,7 @@ def test_a_replica_that_still_follows_a_replaced_primary_is_reported() -> None:
     gone = replace(FORMER, reading=failed_reading(), role=Role.DEPOSED)
     told = notices(P, gone, R2, a_replica(1, State.FAILING, source=gone.key))
     (left,) = [each for each in told if each.instance == R1.key]
-    assert left.kind is A.REPLICA_NOT_RECEIVING
+    assert left.kind is K.REPLICA_NOT_RECEIVING
     assert "not from the new primary" in left.seen
 
 
@@ -428,20 +428,20 @@ def test_new_primary_of_a_pair_is_not_reported_for_its_channel_from_the_dead_one
     gone = replace(FORMER, reading=failed_reading(), role=Role.DEPOSED, channels=R1.channels, co_primary=True)
     promoted = replace(P, channels=a_replica(1, State.FAILING, source=gone.key).channels, co_primary=True)
     reported = found(promoted, gone, R2)
-    assert A.REPLICA_NOT_RECEIVING not in reported
-    assert reported[A.SERVER_DOWN] == ["db9"]
+    assert K.REPLICA_NOT_RECEIVING not in reported
+    assert reported[K.SERVER_DOWN] == ["db9"]
 
 
 def test_read_only_primary_of_a_pair_is_reported_as_read_only() -> None:
     servers = replace(CO_PRIMARY, read_only=True, role=Role.PRIMARY), PAIR
-    (notice,) = (notice for notice in notices(*servers) if notice.kind is A.NO_WRITABLE_PRIMARY)
+    (notice,) = (notice for notice in notices(*servers) if notice.kind is K.NO_WRITABLE_PRIMARY)
     assert notice.seen == "the primary db0:3306 is read-only, and is configured as a replica of db1:3306"
 
 
 @pytest.mark.parametrize("io_state", [ThreadState.OFF, ThreadState.CONNECTING])
 def test_remedy_for_a_refused_login_begins_with_the_password(io_state: ThreadState) -> None:
     (notice,) = notices(P, with_channel(R1, io_state=io_state, io_errno=1045, io_error="Access denied"), R2)
-    assert notice.kind is A.REPLICA_NOT_RECEIVING
+    assert notice.kind is K.REPLICA_NOT_RECEIVING
     assert "1045" in notice.seen
     assert notice.advice.text.startswith("store the current password in its channel")
 
@@ -504,7 +504,7 @@ CO_PRIMARY = replace(P, channels=a_replica(1, source=R1.key).channels, co_primar
 def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primary(
     instances: tuple[Instance, ...], stranded: Mapping[str, str]
 ) -> None:
-    told = [each for each in notices(*instances) if each.kind is A.REPLICA_STRANDED]
+    told = [each for each in notices(*instances) if each.kind is K.REPLICA_STRANDED]
     assert {each.instance.host: each.seen.removeprefix("it replicates from ") for each in told} == {
         host: f"{words}, so its data is out of date, even if it reports no lag" for host, words in stranded.items()
     }
@@ -512,13 +512,13 @@ def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primar
 
 def test_a_replica_of_two_clusters_is_not_stranded_when_only_one_of_them_is_known() -> None:
     (other,) = a_replica(1, source=InstanceKey("elsewhere", 3306)).channels
-    assert A.REPLICA_STRANDED not in found(P, replace(STRANDED, channels=(*STRANDED.channels, other)), FENCED)
+    assert K.REPLICA_STRANDED not in found(P, replace(STRANDED, channels=(*STRANDED.channels, other)), FENCED)
 
 
 def test_replicas_without_gtid_protect_a_primary_whose_replicas_have_none() -> None:
     by_file = with_channel(R1, gtid_positioning=False)
-    assert A.NOT_PROTECTED not in found(P, by_file)
-    assert A.NOT_PROTECTED in found(P, by_file, with_channel(R2, sql_state=ThreadState.OFF, sql_errno=1062))
+    assert K.NOT_PROTECTED not in found(P, by_file)
+    assert K.NOT_PROTECTED in found(P, by_file, with_channel(R2, sql_state=ThreadState.OFF, sql_errno=1062))
 
 
 def ended(consequences: Consequences = Consequences.REPLACED, seconds: float = 0, **changes: Any) -> EndedRecovery:
@@ -566,7 +566,7 @@ def test_lost_transactions_are_told_until_somebody_deals_with_them(
 ) -> None:
     context = replace(AROUND, recoveries=recoveries)
     told = notices(SUCCESSOR, R1, *([former] if former else []), context=context)
-    assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ([lost] if lost else [])
+    assert [each.gtid_set for each in told if each.kind is K.TRANSACTIONS_LOST] == ([lost] if lost else [])
 
 
 RIVAL = replace(executed(GONE, ""), key=InstanceKey("rival", 3306), server_uuid="uuid-8")
@@ -583,7 +583,7 @@ def fence_of_rival(lost: str, **changes: Any) -> EndedRecovery:
 
 def listed_as_lost(present: Instance, *recoveries: EndedRecovery) -> dict[InstanceKey, str]:
     raised = notices(present, R1, GONE, RIVAL, context=replace(AROUND, recoveries=recoveries))
-    return {notice.instance: notice.gtid_set for notice in raised if notice.kind is A.TRANSACTIONS_LOST}
+    return {notice.instance: notice.gtid_set for notice in raised if notice.kind is K.TRANSACTIONS_LOST}
 
 
 @pytest.mark.parametrize(
@@ -625,15 +625,15 @@ def test_fence_of_a_mariadb_rival_removes_only_its_own_transactions(of_primary: 
 @pytest.mark.parametrize(
     ("fences", "kind"),
     [
-        ([ended(Consequences.FENCED, 1, harmless=LOST)], A.UNACKNOWLEDGED_TRANSACTIONS),
-        ([ended(Consequences.FENCED, 1, harmless=LOST, acknowledged=True)], A.UNACKNOWLEDGED_TRANSACTIONS),
-        ([ended(Consequences.FENCED, 1, harmless=HARMLESS, acknowledged=True)], A.ERRANT_TRANSACTIONS),
-        ([ended(Consequences.FENCED, 1, harmless=LOST), REJOINED], A.ERRANT_TRANSACTIONS),
-        ([], A.ERRANT_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=LOST)], K.UNACKNOWLEDGED_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=LOST, acknowledged=True)], K.UNACKNOWLEDGED_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=HARMLESS, acknowledged=True)], K.ERRANT_TRANSACTIONS),
+        ([ended(Consequences.FENCED, 1, harmless=LOST), REJOINED], K.ERRANT_TRANSACTIONS),
+        ([], K.ERRANT_TRANSACTIONS),
     ],
 )
 def test_only_a_proof_for_all_its_transactions_makes_them_unacknowledged(
-    fences: list[EndedRecovery], kind: NoticeKind
+    fences: list[EndedRecovery], kind: FindingKind
 ) -> None:
     context = replace(AROUND, recoveries=[ended(acknowledged=True), *fences])
     raised = notices(SUCCESSOR, R1, replace(BACK, role=Role.DIVERGED), context=context)
@@ -646,22 +646,22 @@ def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None
     present = replace(P, flavor=Flavor.MARIADB, executed_gtid_set="0-1-150", mariadb_gtid_state=state)
     back = replace(FENCED, flavor=Flavor.MARIADB, executed_gtid_set="0-9-110")
     told = notices(present, R1, back, context=replace(AROUND, recoveries=[ended()]))
-    assert [each.gtid_set for each in told if each.kind is A.TRANSACTIONS_LOST] == ["0-9-109-110"]
+    assert [each.gtid_set for each in told if each.kind is K.TRANSACTIONS_LOST] == ["0-9-109-110"]
 
 
 def test_strict_primary_that_a_server_outside_acknowledges_is_not_durable() -> None:
     strict = waits(timeout=timedelta(days=1), waits_without_replicas=True, wait_point="AFTER_SYNC", clients=1)
     acknowledged = replace(strict, replica_reports=REPORTS.replica_reports)
     context = replace(AROUND, durability=Durability.STRICT)
-    assert A.DURABILITY_REDUCED not in found(strict, R1, context=context)
-    (notice,) = (notice for notice in notices(acknowledged, R1, context=context) if notice.kind is A.DURABILITY_REDUCED)
+    assert K.DURABILITY_REDUCED not in found(strict, R1, context=context)
+    (notice,) = (notice for notice in notices(acknowledged, R1, context=context) if notice.kind is K.DURABILITY_REDUCED)
     assert "outside the cluster" in notice.seen
     assert "server ID 7 " in str(notice.advice)
 
 
 def test_a_fenced_former_primary_can_rejoin() -> None:
     (told,) = notices(P, R1, replace(FENCED, role=Role.FENCED))
-    assert told.kind is A.CAN_REJOIN
+    assert told.kind is K.CAN_REJOIN
     assert f"before {P.key} and has not" in told.seen
 
 
@@ -688,11 +688,11 @@ def test_notice_is_sent_again_with_another_cause_and_survives_a_move_to_another_
 
 
 def test_every_kind_is_rated_and_the_first_are_critical() -> None:
-    by_severity = [PROBLEMS[kind].severity for kind in A]
+    by_severity = [PROBLEMS[kind].severity for kind in NOTICES]
     assert by_severity == sorted(by_severity, reverse=True)
     assert by_severity.count(Severity.CRITICAL) == 5
 
 
 def test_each_problem_has_one_code() -> None:
     assert len({problem.code for problem in CATALOGUE}) == len(CATALOGUE)
-    assert [code_for(kind.orchestrator_code) for kind in FindingKind] == [PROBLEMS[kind].code for kind in FindingKind]
+    assert [code_for(kind.orchestrator_code) for kind in VERDICTS] == [PROBLEMS[kind].code for kind in VERDICTS]

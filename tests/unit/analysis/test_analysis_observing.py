@@ -8,7 +8,6 @@ import pytest
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.evidence import PeerVerdicts
-from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.model import (
     AnalysisLimits,
     Finding,
@@ -19,6 +18,7 @@ from services.analysis.core.model import (
     VerdictChanges,
 )
 from services.shared.registry.observers import ObserverStanding
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.reading import STALE_AFTER
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
 
@@ -153,7 +153,7 @@ def test_what_is_told_to_other_nodes_is_the_bare_verdict(analyst: Analyst) -> No
 def disagreements(analyst: Analyst, seconds: float) -> list[str]:
     """Return what is advised because nodes disagree."""
     told = analyst.notices(at(seconds))
-    return [each.seen for each in told if each.kind is NoticeKind.OBSERVERS_DISAGREE]
+    return [each.seen for each in told if each.kind is FindingKind.OBSERVERS_DISAGREE]
 
 
 def test_disagreement_that_lasts_is_a_finding_of_its_own_in_both_directions(analyst: Analyst) -> None:

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from services.analysis.core.kinds import FindingKind, StructureWarning
+from services.analysis.core.kinds import VERDICTS, StructureWarning, consequence_of
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.offline import main, read_case
+from services.shared.topology.findings import FindingKind
 from tests.unit.analysis.builders import START
 from tests.unit.analysis.examples import FINDINGS, SUPPRESSIONS, WARNINGS, Example, files
 
@@ -39,7 +40,7 @@ def test_there_is_a_file_for_every_example_and_no_other() -> None:
 
 
 def test_every_name_has_an_example() -> None:
-    assert set(FINDINGS) == set(FindingKind) - {FindingKind.PRIMARY_WITHOUT_REPLICAS}
+    assert set(FINDINGS) == set(VERDICTS) - {FindingKind.PRIMARY_WITHOUT_REPLICAS}
     assert set(WARNINGS) == set(StructureWarning)
 
 
@@ -53,7 +54,7 @@ def test_a_file_is_judged_as_its_example_says(name: str, capsys: pytest.CaptureF
         line = lines[subject]
         assert (line["code"], line["orchestrator_code"]) == (example.kind.name, example.kind.value)
         assert line["structure_warnings"] == [warning.value for warning in example.warnings]
-        assert line["actionable"] == (example.kind.actionable and not example.disarmed)
+        assert line["actionable"] == (consequence_of(example.kind).actionable and not example.disarmed)
         assert subject in line["description"]
 
 

@@ -10,13 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits, TopologyDelta, kind_to_proto
 from services.analysis.core.notices import check_cluster
 from services.analysis.core.rules import trace
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
@@ -236,7 +236,7 @@ def test_a_primary_that_ceases_to_have_a_finding_with_an_unknown_fact_has_a_noti
     if before is not K.NO_PROBLEM and after is K.NO_PROBLEM:
         view = ClusterView(CLUSTER, [subject, *forgotten], ClusterContext(START))
         notices = {notice.kind for notice in check_cluster(view)}
-        assert notices & {NoticeKind.SERVER_DOWN, NoticeKind.PARTIAL_PARTITION}
+        assert notices & {FindingKind.SERVER_DOWN, FindingKind.PARTIAL_PARTITION}
 
 
 def _forget_one(replicas: list[Instance], what: str, data: st.DataObject) -> list[Instance]:

@@ -16,10 +16,10 @@ from lab.nodes.registry_items import (
     written,
 )
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.registry import limits_under
 from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
@@ -96,7 +96,7 @@ def test_a_promotion_rule_reaches_the_advice(analyst: Analyst) -> None:
     assert healthy.notices(at(3)) == ()
     key = InstanceKey("db1", 3306)
     healthy.take_registry(Registry(rules={key: rule_item(key, PromotionRule.MUST_NOT)}), at(3))
-    assert [each.kind for each in healthy.notices(at(3))] == [NoticeKind.REPLICA_UNFIT]
+    assert [each.kind for each in healthy.notices(at(3))] == [FindingKind.REPLICA_UNFIT]
 
 
 @pytest.mark.parametrize("scope", [FLEET, CLUSTER], ids=str)

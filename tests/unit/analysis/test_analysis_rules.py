@@ -10,11 +10,12 @@ from functools import cache
 import pytest
 
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import FindingKind
+from services.analysis.core.kinds import VERDICTS
 from services.analysis.core.model import AnalysisLimits, kind_to_proto
 from services.analysis.core.replica import ReplicaCounts
 from services.analysis.core.rules import ORCHESTRATOR_RULES as RULES
 from services.analysis.core.rules import Rule, judge, trace
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.server import SemiSync
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, instance_facts
 
@@ -206,7 +207,7 @@ def test_rules_come_in_the_order_of_the_reference() -> None:
 
 
 def test_every_kind_but_two_has_a_rule() -> None:
-    assert {rule.kind for rule in RULES} == set(K) - {
+    assert {rule.kind for rule in RULES} == set(VERDICTS) - {
         K.NO_PROBLEM,
         K.PRIMARY_WITHOUT_REPLICAS,
         K.STALLED_PRIMARY,

@@ -13,11 +13,12 @@ import services.analysis
 from services.analysis.app import AnalysisApp
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.changelog import COUNTED, NotWritten, Past, Unwritten
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
+from services.analysis.core.kinds import Notice
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.analysis.store import CHANGES, LAST, METADATA, SCHEMA_VERSION, ChangelogStore
 from services.shared.advice.advice import by_hand
 from services.shared.runtime.sql_store import StoreUnusable
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from tests.support.migrations import assert_migrations_match
 from tests.unit.analysis.builders import PRIMARY, a_primary, a_replica, a_topology, at
@@ -87,11 +88,11 @@ def test_a_later_process_goes_on_where_the_earlier_one_ended(store: ChangelogSto
 
 def test_a_notice_that_has_ended_is_kept_as_well(store: ChangelogStore, url: str) -> None:
     analyst = beginning()
-    broken = Notice(NoticeKind.REPLICA_BROKEN, "c1", PRIMARY, "why", by_hand("do this"), detect_time=at(2))
+    broken = Notice(FindingKind.REPLICA_BROKEN, "c1", PRIMARY, "why", by_hand("do this"), detect_time=at(2))
     analyst.changelog.note_ended(broken, at(32))
     flush(analyst, store, 32)
     kept = reopened(url).changes[-1]
-    assert (kept.before, kept.after, kept.lasted) == (NoticeKind.REPLICA_BROKEN, K.NO_PROBLEM, timedelta(seconds=30))
+    assert (kept.before, kept.after, kept.lasted) == (FindingKind.REPLICA_BROKEN, K.NO_PROBLEM, timedelta(seconds=30))
 
 
 def test_what_comes_while_something_is_written_is_written_next(store: ChangelogStore, url: str) -> None:

@@ -7,10 +7,8 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from primacy.analysis.v1.analysis_pb2 import FindingKind
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.advice.advise import AUTHORS
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.model import advised
 from services.shared.advice.advice import (
@@ -28,6 +26,7 @@ from services.shared.advice.advice import (
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.topology.channel import ThreadState, Upstream, UpstreamState
+from services.shared.topology.findings import FindingKind as K
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
@@ -59,7 +58,7 @@ IMPORT = replace(A.channels[0].from_source(key("legacy")), name="import")
 
 
 def advice(
-    code: str,
+    kind: K,
     *servers: Instance,
     role: Role = Role.REPLICA,
     about: str = "a",
@@ -75,7 +74,7 @@ def advice(
     node = Node(FakeFleet(*servers), mode, planning=Policy(**policy))
     node.publish(replace(record_of(first, *others, **{role.value: second}), upstreams=upstreams))
     decisions = RecoveryApp(replace(node.app.node, has_replication_account=has_account)).decisions
-    return decisions.advice_for(CLUSTER, [Problem(code, key(about), channel, manual)], ())[0]
+    return decisions.advice_for(CLUSTER, [Problem(kind, key(about), channel, manual)], ())[0]
 
 
 def steps(given: Advice) -> list[object]:
@@ -86,16 +85,11 @@ def steps(given: Advice) -> list[object]:
     ]
 
 
-def test_authors_are_named_after_findings() -> None:
-    codes = {name.removeprefix("FINDING_KIND_").lower().replace("_", "-") for name in FindingKind.keys()}  # noqa: SIM118
-    assert AUTHORS.keys() - codes == {"no-evidence"}
-
-
 def test_switchover_is_advised_only_if_its_dry_run_passes() -> None:
     servers = UP, *(replica(name, io_state=ThreadState.ON, lag=timedelta()) for name in "ab")
     manual = by_hand("check its disks")
-    assert steps(advice("grey-failure", *servers, about="p", manual=manual)) == ["switchover p --choose"]
-    assert advice("grey-failure", *servers, about="p", manual=manual, promotion_ignore_hosts=(".",)) == manual
+    assert steps(advice(K.GREY_FAILURE, *servers, about="p", manual=manual)) == ["switchover p --choose"]
+    assert advice(K.GREY_FAILURE, *servers, about="p", manual=manual, promotion_ignore_hosts=(".",)) == manual
 
 
 def test_advice_survives_its_message() -> None:
@@ -140,17 +134,20 @@ RETURNS = {
 
 @pytest.mark.parametrize(("top", "server", "expected"), RETURNS.values(), ids=RETURNS)
 def test_return_begins_with_what_removes_its_obstacle(top: Instance, server: Instance, expected: list[object]) -> None:
-    assert steps(advice("can-rejoin", top, server, role=Role.FENCED)) == expected
+    assert steps(advice(K.CAN_REJOIN, top, server, role=Role.FENCED)) == expected
 
 
 def test_request_follows_the_change_of_a_mode_that_refuses_it() -> None:
-    assert steps(advice("can-rejoin", UP, DETACHED, role=Role.FENCED, mode=Mode.ADVISE)) == [ByHand, "server rejoin a"]
+    assert steps(advice(K.CAN_REJOIN, UP, DETACHED, role=Role.FENCED, mode=Mode.ADVISE)) == [
+        ByHand,
+        "server rejoin a",
+    ]
 
 
 def test_rebuild_of_the_only_replica_that_acknowledges_lowers_the_durability_and_restores_it() -> None:
     servers = replace(UP, semi_sync=SEMI_SYNC), replace(A, semi_sync=ACKER, executed_gtid_set=AHEAD)
 
-    assert steps(advice("errant-transactions", *servers, durability=Durability.STRICT)) == [
+    assert steps(advice(K.ERRANT_TRANSACTIONS, *servers, durability=Durability.STRICT)) == [
         "server errant export a",
         "policy set ID --durability async --reason WHY",
         "server rebuild a",
@@ -160,7 +157,7 @@ def test_rebuild_of_the_only_replica_that_acknowledges_lowers_the_durability_and
 
 def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> None:
     former = replace(DETACHED, executed_gtid_set=f"{gtids(100)},{uuid(77)}:1-9")
-    given = advice("can-rejoin", UP, former, role=Role.DIVERGED, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
+    given = advice(K.CAN_REJOIN, UP, former, role=Role.DIVERGED, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
     assert given.text.startswith(
         "wait until p:3306 has imported as much; then `primacy server rejoin a:3306`; if the import"
     )
@@ -168,20 +165,20 @@ def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> No
 
 REFUSED: dict[str, Any] = {"io_state": ThreadState.OFF, "io_errno": 13114}
 CHANNELS = {
-    "stopped": ("replica-not-receiving", UP, replica("a", io_state=ThreadState.OFF), ["server replication start a"]),
+    "stopped": (K.REPLICA_NOT_RECEIVING, UP, replica("a", io_state=ThreadState.OFF), ["server replication start a"]),
     "refused, and can be served": (
-        "replica-broken", replace(UP, purged_gtid_set=gtids(80)), replica("a", 80, **REFUSED),
+        K.REPLICA_BROKEN, replace(UP, purged_gtid_set=gtids(80)), replica("a", 80, **REFUSED),
         [ByHand, "server replication start a"],
     ),
     "purged": (
-        "replica-broken", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["server rebuild a"],
+        K.REPLICA_BROKEN, replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, **REFUSED), ["server rebuild a"],
     ),
     "purged while it was stopped": (
-        "replica-not-receiving", replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, io_state=ThreadState.OFF),
+        K.REPLICA_NOT_RECEIVING, replace(UP, purged_gtid_set=gtids(81)), replica("a", 80, io_state=ThreadState.OFF),
         ["server rebuild a"],
     ),
     "relay log is ahead": (
-        "replica-broken", UP, replica("a", 105, executed=90, sql_delay=timedelta(hours=1), **REFUSED),
+        K.REPLICA_BROKEN, UP, replica("a", 105, executed=90, sql_delay=timedelta(hours=1), **REFUSED),
         [RunSql, "server rejoin a"],
     ),
 }  # fmt: skip
@@ -189,34 +186,34 @@ CHANNELS = {
 
 @pytest.mark.parametrize(("code", "top", "server", "expected"), CHANNELS.values(), ids=CHANNELS)
 def test_start_is_advised_only_if_the_source_can_serve(
-    code: str, top: Instance, server: Instance, expected: list[object]
+    code: K, top: Instance, server: Instance, expected: list[object]
 ) -> None:
     assert steps(advice(code, top, server)) == expected
 
 
 def test_replica_that_its_intermediate_source_would_refuse_is_sent_to_the_primary() -> None:
     source = replace(B, purged_gtid_set=gtids(81))
-    assert steps(advice("replica-broken", UP, replica("a", 80, source=B.key, **REFUSED), source)) == ["server rejoin a"]
+    assert steps(advice(K.REPLICA_BROKEN, UP, replica("a", 80, source=B.key, **REFUSED), source)) == ["server rejoin a"]
 
 
 def test_replica_that_still_follows_a_replaced_primary_rejoins() -> None:
     gone, left = replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)
-    assert steps(advice("replica-not-receiving", UP, gone, left, role=Role.DEPOSED, about="b")) == ["server rejoin b"]
+    assert steps(advice(K.REPLICA_NOT_RECEIVING, UP, gone, left, role=Role.DEPOSED, about="b")) == ["server rejoin b"]
 
 
 def test_primary_is_not_advised_to_rejoin_because_of_its_co_primary() -> None:
     top = replace(UP, channels=replica("p", source=A.key, io_state=ThreadState.OFF).channels, co_primary=True)
     read_later = replace(A, executed_gtid_set=gtids(101), purged_gtid_set=gtids(101), co_primary=True)
-    assert steps(advice("replica-not-receiving", top, read_later, about="p")) == ["server replication start p"]
+    assert steps(advice(K.REPLICA_NOT_RECEIVING, top, read_later, about="p")) == ["server replication start p"]
 
 
 def test_failed_transaction_may_be_skipped() -> None:
     failed = replica("a", io_state=ThreadState.ON, sql_state=ThreadState.OFF, sql_errno=1062)
-    assert "; or `primacy server replication skip a:3306` gives up" in advice("replica-broken", UP, failed).text
+    assert "; or `primacy server replication skip a:3306` gives up" in advice(K.REPLICA_BROKEN, UP, failed).text
 
 
 def test_refused_login_is_repaired_before_the_restart() -> None:
-    given = advice("replica-not-receiving", UP, replica("a", io_errno=1045), manual=by_hand("store the password"))
+    given = advice(K.REPLICA_NOT_RECEIVING, UP, replica("a", io_errno=1045), manual=by_hand("store the password"))
     assert given.text == "store the password; then `primacy server replication restart a:3306`"
 
 
@@ -224,25 +221,25 @@ def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> Non
     closed = replace(UP, read_only=True, super_read_only=True)
     set_back = replace(closed, executed_gtid_set=gtids(90), setback=Setback(NOW, f"{uuid(1)}:91-100"))
 
-    assert steps(advice("no-writable-primary", closed, A, about="p")) == ["server read-only p off"]
-    for code in ("no-writable-primary", "primary-set-back"):
+    assert steps(advice(K.NO_WRITABLE_PRIMARY, closed, A, about="p")) == ["server read-only p off"]
+    for code in (K.NO_WRITABLE_PRIMARY, K.PRIMARY_SET_BACK):
         assert steps(advice(code, set_back, A, about="p")) == ["failover p"]
 
 
 def test_set_back_server_that_is_not_the_primary_is_saved_and_rebuilt() -> None:
     set_back = replace(DETACHED, setback=Setback(NOW, f"{uuid(1)}:5-9"))
-    assert steps(advice("primary-set-back", UP, set_back, role=Role.FENCED)) == [ByHand, "server rebuild a"]
+    assert steps(advice(K.PRIMARY_SET_BACK, UP, set_back, role=Role.FENCED)) == [ByHand, "server rebuild a"]
 
 
 def test_commits_that_wait_name_the_replica_that_is_down() -> None:
-    given = advice("no-writable-primary", UP, replace(A, reading=UNREADABLE), about="p")
+    given = advice(K.NO_WRITABLE_PRIMARY, UP, replace(A, reading=UNREADABLE), about="p")
     assert given.text.startswith("start mysqld at a:3306; or `primacy policy set")
 
 
 @pytest.mark.parametrize(("role", "needs_copy"), [(Role.DIVERGED, True), (Role.FENCED, False)])
 def test_commits_that_wait_only_for_diverged_members_need_a_rebuild(role: Role, needs_copy: bool) -> None:
     servers = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0)), replace(DETACHED, semi_sync=ACKER)
-    given = advice("no-writable-primary", *servers, role=role, about="p", durability=Durability.STRICT)
+    given = advice(K.NO_WRITABLE_PRIMARY, *servers, role=role, about="p", durability=Durability.STRICT)
     assert ("server rebuild a" in steps(given)) is needs_copy
 
 
@@ -263,17 +260,17 @@ PROMISES: dict[str, tuple[tuple[Instance, ...], dict[str, Any], list[object]]] =
 def test_rejoin_is_promised_only_if_it_would_happen(
     servers: tuple[Instance, ...], given: dict[str, Any], expected: list[object]
 ) -> None:
-    assert steps(advice("server-down", *servers, role=Role.DEPOSED, **given)) == expected
+    assert steps(advice(K.SERVER_DOWN, *servers, role=Role.DEPOSED, **given)) == expected
 
 
 def test_upstream_is_accepted_by_its_name() -> None:
     importer, found = replace(UP, upstreams=(IMPORT,)), (Upstream(IMPORT, UpstreamState.FOUND),)
-    given = advice("upstream-not-accepted", importer, A, about="p", channel="import", upstreams=found)
+    given = advice(K.UPSTREAM_NOT_ACCEPTED, importer, A, about="p", channel="import", upstreams=found)
     assert steps(given) == ["cluster upstream accept shop --channel import"]
 
 
-@pytest.mark.parametrize("code", ["upstream-not-accepted", "can-rejoin", "errant-transactions"])
-def test_import_that_cannot_move_from_a_former_primary_is_corrected_or_removed(code: str) -> None:
+@pytest.mark.parametrize("code", [K.UPSTREAM_NOT_ACCEPTED, K.CAN_REJOIN, K.ERRANT_TRANSACTIONS])
+def test_import_that_cannot_move_from_a_former_primary_is_corrected_or_removed(code: K) -> None:
     channel = replace(IMPORT, gtid_positioning=False)
     former, found = replace(DETACHED, upstreams=(channel,)), (Upstream(channel, UpstreamState.FOUND),)
     given = advice(code, UP, former, role=Role.FENCED, channel="import", upstreams=found)

@@ -40,6 +40,7 @@ from services.recovery.messages.convert import (
 from services.recovery.messages.convert_requests import change_request_from_proto, timeout_from_proto
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet, is_abbreviated
 from services.shared.runtime.errors import InvalidField
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, replica, uuid
 
@@ -105,7 +106,7 @@ def test_records_of_a_later_version_are_not_read_as_something_else() -> None:
 
 def test_unknown_kind_of_finding_has_no_recovery() -> None:
     finding = finding_from_proto(analysis_pb2.Finding(kind=9999, actionable=True))  # type: ignore[arg-type]
-    assert finding.kind == "9999"
+    assert finding.kind is FindingKind.UNKNOWN
 
 
 def test_timeouts_are_refused_out_of_range() -> None:

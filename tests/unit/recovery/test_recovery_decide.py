@@ -35,6 +35,7 @@ from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.convert import key_to_proto
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -683,7 +684,7 @@ WRITTEN_TO = replace(READ_ONLY, executed_gtid_set=gtids(102), **RESTARTED)
 DEMOTED = replace(READ_ONLY, channels=replica("p", source=A.key, io_state=ThreadState.OFF).channels)
 REORDERED = mariadb_primary(reading=READ, mariadb_gtid_state=MariadbGtidState("", "0-1-101,0-7-102"))
 PREDECESSOR = mariadb_replica("a", server_id=7, executed_gtid_set="0-7-102", **ON)
-DEAD_REPLICA = Finding(CLUSTER, "shop", A.key, "DEAD_INTERMEDIATE", "DeadIntermediateMaster", actionable=True)
+DEAD_REPLICA = Finding(CLUSTER, "shop", A.key, FindingKind.DEAD_INTERMEDIATE, actionable=True)
 SWITCHED = replace(record_of(UP, A, B), former=(ReplacedPrimary(A.key, A.server_uuid, 1),))
 WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
 COPIES = {"rebuild_automatically": True}

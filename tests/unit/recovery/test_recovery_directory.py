@@ -14,6 +14,7 @@ from services.recovery.core.decision.directory import (
 )
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.finding import Finding
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster
@@ -24,8 +25,8 @@ ENTRY = ClusterRecord(CLUSTER, "shop", key("a"), A.server_uuid, 2, (ReplacedPrim
 
 
 def superseded(instance: Instance, *others: Instance, entry: ClusterRecord = ENTRY) -> str:
-    kind = "DEAD_CO_PRIMARY" if instance.co_primary else "DEAD_PRIMARY"
-    finding = Finding(CLUSTER, "shop", instance.key, kind, "DeadMaster", True, instance.server_uuid)
+    kind = FindingKind.DEAD_CO_PRIMARY if instance.co_primary else FindingKind.DEAD_PRIMARY
+    finding = Finding(CLUSTER, "shop", instance.key, kind, True, instance.server_uuid)
     return why_superseded(finding, snapshot(instance, *others), entry)
 
 
@@ -68,7 +69,7 @@ PAIRS = [
 def test_co_primary_that_was_not_the_primary_is_not_replaced(
     others: tuple[Instance, ...], keeps: bool, settled: bool
 ) -> None:
-    finding = Finding(CLUSTER, "shop", OTHER.key, "DEAD_CO_PRIMARY", "DeadCoMaster", True, OTHER.server_uuid)
+    finding = Finding(CLUSTER, "shop", OTHER.key, FindingKind.DEAD_CO_PRIMARY, True, OTHER.server_uuid)
     known = snapshot(OTHER, *others)
     entry = ENTRY
     assert keeps_primary(finding, known, entry) is keeps
@@ -76,7 +77,7 @@ def test_co_primary_that_was_not_the_primary_is_not_replaced(
 
 
 def test_cluster_that_the_directory_does_not_know_has_no_former_primary() -> None:
-    finding = Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", True, uuid(1))
+    finding = Finding(CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, True, uuid(1))
     assert why_superseded(finding, snapshot(primary()), None) == ""
 
 

@@ -20,6 +20,7 @@ from services.shared.advice.advice import by_hand
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import (
@@ -36,7 +37,7 @@ from tests.support.recovery.topologies import (
 )
 
 FINDING: Final = Finding(
-    CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True, detect_time=NOW - timedelta(seconds=1)
+    CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, actionable=True, detect_time=NOW - timedelta(seconds=1)
 )
 LEADS: Final = ConsensusLeader("node1", "n1:14053", local=True)
 FOLLOWS: Final = ConsensusLeader("node2", "n2:14053")
@@ -112,9 +113,11 @@ BLOCKED = [
     pytest.param({}, {"policy": OBSERVE}, BlockerKind.POLICY, id="policy"),
     pytest.param({"downtimed": True}, {}, BlockerKind.DOWNTIME, id="downtime"),
     pytest.param({"actionable": False}, {}, BlockerKind.NOT_ACTIONABLE, id="not actionable"),
-    pytest.param({"kind": "SOMETHING_NEW"}, {}, BlockerKind.NOT_ACTIONABLE, id="actionable without a recovery here"),
     pytest.param(
-        {"kind": "READ_ONLY_PRIMARY"},
+        {"kind": FindingKind.UNKNOWN}, {}, BlockerKind.NOT_ACTIONABLE, id="actionable without a recovery here"
+    ),
+    pytest.param(
+        {"kind": FindingKind.READ_ONLY_PRIMARY},
         {"records": (record(RecoveryState.SUCCEEDED, kind=RecoveryKind.READ_ONLY_PRIMARY),)},
         BlockerKind.ANTI_FLAPPING,
         id="made writable a moment ago",
@@ -353,7 +356,7 @@ def test_instance_that_was_promoted_a_moment_ago_is_protected_in_any_cluster() -
 
 
 def test_failed_attempt_is_repeated_when_the_finding_changed() -> None:
-    assert ask(replace(FINDING, orchestrator_code="DeadMasterAndSomeReplicas"), records=(FAILED,)) is None
+    assert ask(replace(FINDING, kind=FindingKind.DEAD_PRIMARY_AND_SOME_REPLICAS), records=(FAILED,)) is None
     assert ask(replace(FINDING, detect_time=NOW), records=(FAILED,)) is None
 
 

@@ -33,6 +33,7 @@ from services.shared.advice.convert import advice_to_proto
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import SemiSync
 from services.shared.topology.snapshot import TopologySnapshot
@@ -166,7 +167,7 @@ def test_budget_is_spent_by_the_cost_of_work() -> None:
 
 
 async def test_problem_of_a_cluster_that_was_not_assessed_yet_has_advice() -> None:
-    advice = await Scene().monitor.advise([(CLUSTER, Problem("transactions-lost", P))])
+    advice = await Scene().monitor.advise([(CLUSTER, Problem(FindingKind.TRANSACTIONS_LOST, P))])
     assert advice == [Advice.of(WaitUntil("primacy has read its cluster"))]
 
 

@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import leadership_from_proto
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
 from tests.support.recovery.topologies import (
@@ -84,9 +85,7 @@ def test_older_state_of_a_record_never_replaces_a_newer_one() -> None:
 
 def test_first_message_of_a_stream_says_everything() -> None:
     node_state = NodeState()
-    node_state.change_findings(
-        [Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True)], (), first=True
-    )
+    node_state.change_findings([Finding(CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, actionable=True)], (), first=True)
     node_state.note_record(record(9))
     node_state.change_findings((), (), first=True)
     node_state.change_records((), first=True)
@@ -95,11 +94,11 @@ def test_first_message_of_a_stream_says_everything() -> None:
 
 def test_ended_findings_are_forgotten() -> None:
     node_state = NodeState()
-    finding = Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True)
+    finding = Finding(CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, actionable=True)
     node_state.change_findings([finding], (), first=True)
     node_state.change_findings((), [P], first=False)
     assert node_state.findings == {}
-    node_state.change_findings([finding, replace(finding, kind="NO_PROBLEM")], (), first=False)
+    node_state.change_findings([finding, replace(finding, kind=FindingKind.NO_PROBLEM)], (), first=False)
     assert node_state.findings == {}
 
 

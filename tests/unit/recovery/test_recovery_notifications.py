@@ -26,6 +26,7 @@ from services.recovery.integrations.notifications.messages import (
 )
 from services.recovery.integrations.traces.spans import trace_headers, trace_of
 from services.shared.advice.advice import by_hand
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 START = datetime(2026, 12, 24, 3, 0, 0, tzinfo=UTC)
@@ -139,7 +140,7 @@ def test_no_message_about_changes_that_an_operator_makes_step_by_step() -> None:
 BLOCKED = BlockedFinding(
     "c1", OLD, "DeadMaster", BlockerKind.DOWNTIME, "the cluster is in downtime", by_hand("end the downtime"), START
 )
-FINDING = Finding("c1", "shop", OLD, "DEAD_PRIMARY", "DeadMaster", actionable=True, detect_time=START)
+FINDING = Finding("c1", "shop", OLD, FindingKind.DEAD_PRIMARY, actionable=True, detect_time=START)
 
 
 def test_message_about_a_blocked_recovery_says_how_to_unblock_it() -> None:

@@ -23,6 +23,7 @@ from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
@@ -201,7 +202,7 @@ async def test_only_what_promotes_waits_for_the_block_period_in_the_log() -> Non
         replica("x", 100, io_state=ThreadState.ON),
     )
     moved.dead.add(key("i"))
-    intermediate = replace(FINDING, instance=key("i"), kind="DEAD_INTERMEDIATE", orchestrator_code="DeadIntermediate")
+    intermediate = replace(FINDING, instance=key("i"), kind=FindingKind.DEAD_INTERMEDIATE)
     for fleet, finding, period in ((dead_primary(), FINDING, HOUR), (moved, intermediate, timedelta(0))):
         async with running(Node(fleet)) as node:
             node.find(finding)

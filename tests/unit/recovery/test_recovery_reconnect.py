@@ -19,6 +19,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.fleet import FakeFleet
@@ -41,14 +42,11 @@ LAGS: Final = Finding(
     CLUSTER,
     "shop",
     P,
-    "UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS",
-    "UnreachableMasterWithLaggingReplicas",
+    FindingKind.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS,
     actionable=False,
     connection_test_time=NOW - timedelta(minutes=10),
 )
-DEAD: Final = replace(
-    LAGS, kind="DEAD_PRIMARY", orchestrator_code="DeadMaster", actionable=True, connection_test_time=None
-)
+DEAD: Final = replace(LAGS, kind=FindingKind.DEAD_PRIMARY, actionable=True, connection_test_time=None)
 
 
 def receiving(name: str, **facts: Any) -> Instance:
@@ -123,7 +121,7 @@ def test_restarts_keep_their_distance_which_grows_while_they_change_nothing() ->
 
 
 def test_a_replica_that_was_just_restarted_restarts_none_of_its_own() -> None:
-    below = replace(LAGS, instance=key("a"), kind="UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS")
+    below = replace(LAGS, instance=key("a"), kind=FindingKind.UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS)
     assert ask(below, restarted(SECOND)) is BlockerKind.ANTI_FLAPPING
     assert ask(below, restarted(SECOND, replicas=("b",))) is None
 

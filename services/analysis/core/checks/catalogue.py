@@ -4,7 +4,7 @@ A problem is found in one of three ways: by the decision table (`rules.py`), whi
 each new reading of a cluster; or, if it needs values that probes do not read, by a preflight. Whatever finds it also
 advises the work by hand that it needs. For what primacy can do, recovery has a row in `core/advice/advise.py`.
 
-A further continuous check needs an entry here, and a value of `NoticeKind` and of `FindingKind` in `protos/`.
+A further continuous check needs an entry here and in `NOTICES`, and a value of `FindingKind`, also in `protos/`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import Final
 
 from services.analysis.core.checks import binary_log, channels, losses, outages, servers, upstreams, weaknesses
 from services.analysis.core.checks.model import Problem
-from services.analysis.core.kinds import AnyKind, Claim, FindingKind, NoticeKind, Severity, code_of
+from services.analysis.core.kinds import NOTICES, VERDICTS, Claim, Severity
+from services.shared.topology.findings import FindingKind
 
 _DAMAGE: Final = Problem(severity=Severity.CRITICAL, patience=timedelta(seconds=2))
 _OUTAGE: Final = Problem(severity=Severity.CRITICAL, patience=timedelta(seconds=5), contradicts=Claim.WRITABLE)
@@ -27,9 +28,9 @@ _RESTART: Final = Problem(severity=Severity.WARNING, patience=timedelta(seconds=
 _UNREAD: Final = replace(_RESTART, contradicts=Claim.MONITORED)
 _BEHIND: Final = replace(_RESTART, contradicts=Claim.REPLICATING)
 _STOPPED: Final = _BEHIND.breaks("it lacks transactions, and provides no evidence about a failure")
-_N: Final = NoticeKind
+_N: Final = FindingKind
 
-_CHECKED: Final[Mapping[NoticeKind, Problem]] = {
+_CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=outages.no_writer).breaks("there is no working primary to replace"),
     _N.TRANSACTIONS_LOST: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
     _N.PRIMARY_SET_BACK: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.set_back_primaries).breaks(
@@ -85,16 +86,16 @@ def _of_decision_table(kind: FindingKind) -> Problem:
         return Problem()
     if kind in (FindingKind.LOCKED_SEMI_SYNC_PRIMARY, FindingKind.PRIMARY_CANNOT_COMMIT, FindingKind.STALLED_PRIMARY):
         return replace(_OUTAGE, patience=timedelta())  # Their rules have waited already.
-    if kind is FindingKind.READ_ONLY_PRIMARY or kind.name.startswith("DEAD_PRIMARY"):
+    if kind is FindingKind.READ_ONLY_PRIMARY or kind.dead_primary:
         return _OUTAGE
-    if kind.name.startswith(("DEAD_", "UNREACHABLE_")):
+    if kind.dead or kind.unreachable:
         return _UNREAD
     return _BEHIND if kind.name.endswith("NOT_REPLICATING") else _RESTART
 
 
-PROBLEMS: Final[Mapping[AnyKind, Problem]] = {
-    **{kind: replace(_of_decision_table(kind), code=code_of(kind)) for kind in FindingKind},
-    **{kind: replace(_CHECKED[kind], code=code_of(kind)) for kind in NoticeKind},
+PROBLEMS: Final[Mapping[FindingKind, Problem]] = {
+    **{kind: replace(_of_decision_table(kind), code=kind.code) for kind in VERDICTS},
+    **{kind: replace(_CHECKED[kind], code=kind.code) for kind in NOTICES},
 }
 """The problems that are reported continuously, as findings."""
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 
-from services.analysis.core.kinds import FindingKind
+from services.analysis.core.kinds import VERDICTS
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
 from services.shared.advice.advice import (
@@ -36,6 +36,7 @@ from services.shared.registry.durability import (
 )
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
@@ -43,7 +44,7 @@ from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
 from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
 
-_SAY_NO_ANSWER: Final = frozenset(kind for kind in FindingKind if kind.name.startswith(("DEAD_", "UNREACHABLE_")))
+_SAY_NO_ANSWER: Final = frozenset(kind for kind in VERDICTS if kind.dead or kind.unreachable)
 """Findings of the decision table that already report that the server does not respond."""
 _SAY_UNPROTECTED: Final = frozenset(
     {

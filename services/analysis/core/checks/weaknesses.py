@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from services.analysis.core.replica import is_primary
 from services.analysis.core.view import ClusterView, Seen, names_of
 from services.shared.advice.advice import Advice, ByHand, by_hand
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.sources import unfit_because
 

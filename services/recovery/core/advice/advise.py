@@ -27,55 +27,59 @@ from services.shared.advice.advice import (
     Advice,
     WaitUntil,
 )
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 
-AUTHORS: Final[Mapping[str, Callable[[Problem, Instance, DecisionInput], Advice]]] = {
-    "no-writable-primary": outage.of_no_writer,
-    "dead-primary-and-replicas": outage.of_dead_tier,
-    "locked-semi-sync-primary": durability.of_waiting_commits,
-    "several-primaries": split_brain.of_second_writer,
-    "unpublished-writer": split_brain.of_second_writer,
-    "several-writable": split_brain.of_writable_replica,
-    "no-evidence": outage.of_missing_evidence,
-    "grey-failure": outage.of_grey_failure,
-    "durability-reduced": durability.of_durability,
-    "server-down": replica.of_down,
-    "group-member-not-online": replica.of_group_member,
-    "replica-broken": replica.of_stopped_channel,
-    "replica-not-receiving": replica.of_stopped_channel,
-    "replica-not-applying": replica.of_stopped_channel,
-    "primary-single-replica-not-replicating": replica.of_stopped_replicas,
-    "all-primary-replicas-not-replicating": replica.of_stopped_replicas,
-    "all-co-primary-replicas-not-replicating": replica.of_stopped_replicas,
-    "all-intermediate-replicas-not-replicating": replica.of_stopped_replicas,
-    "replica-stranded": replica.of_stranded,
-    "can-rejoin": replica.of_stranded,
-    "unacknowledged-transactions": replica.of_stranded,
-    "detached": replica.of_detached,
-    "replica-lags": replica.of_lag,
-    "replica-unfit": replica.of_unfit,
-    "gtid-incomplete": replica.of_incomplete_gtids,
-    "errant-transactions": divergence.of_errant,
-    "transactions-lost": divergence.of_lost,
-    "primary-set-back": divergence.of_setback,
-    "upstream-not-accepted": upstream.of_unaccepted_upstream,
-    "upstream-not-running": upstream.of_stopped_upstream,
+AUTHORS: Final[Mapping[FindingKind, Callable[[Problem, Instance, DecisionInput], Advice]]] = {
+    FindingKind.NO_WRITABLE_PRIMARY: outage.of_no_writer,
+    FindingKind.DEAD_PRIMARY_AND_REPLICAS: outage.of_dead_tier,
+    FindingKind.LOCKED_SEMI_SYNC_PRIMARY: durability.of_waiting_commits,
+    FindingKind.SEVERAL_PRIMARIES: split_brain.of_second_writer,
+    FindingKind.UNPUBLISHED_WRITER: split_brain.of_second_writer,
+    FindingKind.SEVERAL_WRITABLE: split_brain.of_writable_replica,
+    FindingKind.NO_EVIDENCE: outage.of_missing_evidence,
+    FindingKind.GREY_FAILURE: outage.of_grey_failure,
+    FindingKind.DURABILITY_REDUCED: durability.of_durability,
+    FindingKind.SERVER_DOWN: replica.of_down,
+    FindingKind.GROUP_MEMBER_NOT_ONLINE: replica.of_group_member,
+    FindingKind.REPLICA_BROKEN: replica.of_stopped_channel,
+    FindingKind.REPLICA_NOT_RECEIVING: replica.of_stopped_channel,
+    FindingKind.REPLICA_NOT_APPLYING: replica.of_stopped_channel,
+    FindingKind.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: replica.of_stopped_replicas,
+    FindingKind.ALL_PRIMARY_REPLICAS_NOT_REPLICATING: replica.of_stopped_replicas,
+    FindingKind.ALL_CO_PRIMARY_REPLICAS_NOT_REPLICATING: replica.of_stopped_replicas,
+    FindingKind.ALL_INTERMEDIATE_REPLICAS_NOT_REPLICATING: replica.of_stopped_replicas,
+    FindingKind.REPLICA_STRANDED: replica.of_stranded,
+    FindingKind.CAN_REJOIN: replica.of_stranded,
+    FindingKind.UNACKNOWLEDGED_TRANSACTIONS: replica.of_stranded,
+    FindingKind.DETACHED: replica.of_detached,
+    FindingKind.REPLICA_LAGS: replica.of_lag,
+    FindingKind.REPLICA_UNFIT: replica.of_unfit,
+    FindingKind.GTID_INCOMPLETE: replica.of_incomplete_gtids,
+    FindingKind.ERRANT_TRANSACTIONS: divergence.of_errant,
+    FindingKind.TRANSACTIONS_LOST: divergence.of_lost,
+    FindingKind.PRIMARY_SET_BACK: divergence.of_setback,
+    FindingKind.UPSTREAM_NOT_ACCEPTED: upstream.of_unaccepted_upstream,
+    FindingKind.UPSTREAM_NOT_RUNNING: upstream.of_stopped_upstream,
 }
-_OF_SILENCE: Final = ("server-down", "no-evidence", "dead-primary")
-"""How the codes begin that a server gets while it is down."""
-_OF_MONITORING: Final = ("server-down", "prober-refused", "server-unmonitored")
+_OF_SILENCE: Final = (
+    FindingKind.SERVER_DOWN,
+    FindingKind.NO_EVIDENCE,
+    *(kind for kind in FindingKind if kind.dead_primary),
+)
+"""The problems of a server while it is down."""
+_OF_MONITORING: Final = (FindingKind.SERVER_DOWN, FindingKind.PROBER_REFUSED, FindingKind.SERVER_UNMONITORED)
 """Problems that no procedure ends."""
-_OF_WRITERS: Final = ("no-writable-primary", "several-primaries", "unpublished-writer")
+_OF_WRITERS: Final = (FindingKind.NO_WRITABLE_PRIMARY, FindingKind.SEVERAL_PRIMARIES, FindingKind.UNPUBLISHED_WRITER)
 """Problems of a whole cluster, which end with any wait on which writes depend."""
 
 
 def advise(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Advice:
     """Return the advice for a problem, given what the decision about its cluster waits for."""
-    server, author = instance_of(known.cluster.snapshot, problem.server), AUTHORS.get(problem.code, outage.of_finding)
-    if rejoin.is_replaced_and_down(server, known) and problem.code.startswith(_OF_SILENCE):
+    server, author = instance_of(known.cluster.snapshot, problem.server), AUTHORS.get(problem.kind, outage.of_finding)
+    if rejoin.is_replaced_and_down(server, known) and problem.kind in _OF_SILENCE:
         return rejoin.restart(known, server) | rehearsed.forgetting(server.key)
-    if problem.code in _OF_MONITORING:
+    if problem.kind in _OF_MONITORING:
         return author(problem, server, known)
     running = known.open
     if running is not None and running.failed == server.key and (running.kind.attaches or running.counts_as_promotion):
@@ -86,10 +90,10 @@ def advise(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Adv
 
 def _decides(wait: Wait, problem: Problem) -> bool:
     """Return whether a problem ends with a wait. A request gets past the gates that hold back an automatic repair."""
-    if problem.code in _OF_WRITERS and wait.is_alarm:
+    if problem.kind in _OF_WRITERS and wait.is_alarm:
         return True
-    if wait.server != problem.server or (problem.code == "primary-set-back" and not wait.is_alarm):
+    if wait.server != problem.server or (problem.kind is FindingKind.PRIMARY_SET_BACK and not wait.is_alarm):
         return False  # A setback outlasts the repair of its server.
-    is_same_problem = code_for(wait.blocked.orchestrator_code) == problem.code and problem.code not in AUTHORS
+    is_same_problem = wait.blocked.orchestrator_code == problem.kind.orchestrator_code and problem.kind not in AUTHORS
     is_unreported = wait.action is None or wait.row is Row.ADOPT or (wait.is_alarm and not wait.action.is_reported)
     return is_same_problem or is_unreported

@@ -43,7 +43,7 @@ def of_no_writer(problem: Problem, server: Instance, known: DecisionInput) -> Ad
     if server.group is not None:
         return of_group_member(problem, server, known)
     if any(finding.instance == server.key and finding.actionable for finding in known.findings):
-        return of_finding(Problem(problem.code, server.key), server, known)
+        return of_finding(Problem(problem.kind, server.key), server, known)
     if not server.reading.last_check_valid:
         return rehearsed.failover(known, server.key) | problem.manual
     if server.leads:

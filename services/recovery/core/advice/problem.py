@@ -12,6 +12,7 @@ from services.shared.advice.advice import (
 from services.shared.topology.channel import (
     ReplicationChannel,
 )
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -21,12 +22,11 @@ class Problem:
     """A finding of analysis, or the cause of a condition.
 
     Attributes:
-        code: As in all output: `replica-broken`.
         channel: The name of the channel that it is about, if any.
         manual: The work by hand that analysis advises.
     """
 
-    code: str
+    kind: FindingKind
     server: InstanceKey
     channel: str = ""
     manual: Advice = NO_ADVICE

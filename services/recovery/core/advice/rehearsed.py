@@ -35,6 +35,7 @@ from services.shared.advice.advice import (
 )
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -76,7 +77,7 @@ def allowed(known: DecisionInput, server: InstanceKey, advice: Advice) -> Advice
     policy = known.policy_of(server)
     if policy.mode is Mode.ACT:
         return advice
-    finding = Finding(known.cluster.cluster_id, "", server, "", "", actionable=False)
+    finding = Finding(known.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
     (option,) = allowing_changes(policy.scope_of("mode"), known.gate_context(finding).registry).options
     return advice.after(*option.steps)
 

@@ -22,6 +22,7 @@ from services.shared.topology.channel import (
     ReplicationChannel,
     ThreadState,
 )
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import Flavor
@@ -56,7 +57,7 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
     start = rehearsed.start_channel(channel.name, replica, known)
     if problem.manual:
         return problem.manual.then(*start.options[0].steps)
-    if problem.code != "replica-broken":
+    if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start
     return start.after(ByHand("remove the cause")) | _past_error(channel, replica, known)
 
@@ -91,7 +92,7 @@ def of_stopped_replicas(problem: Problem, source: Instance, known: DecisionInput
     for replica in known.cluster.snapshot.direct_replicas(source.key):
         for channel in replica.channels if replica.reading.last_check_valid else ():
             if channel.source == source.key and is_stopped_by_hand(channel):
-                return of_stopped_channel(Problem(problem.code, replica.key, channel.name), replica, known)
+                return of_stopped_channel(Problem(problem.kind, replica.key, channel.name), replica, known)
     return problem.manual
 
 

@@ -16,7 +16,7 @@ from typing import Final
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 
 KEPT: Final = 1_000

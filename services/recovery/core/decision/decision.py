@@ -20,6 +20,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.shared.advice.advice import Advice
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -126,20 +127,19 @@ class Row(enum.Enum):
 
 _ALARMS: Final = range(Row.RIVAL.value, Row.REPORTED.value + 1)
 """The rows about other writers and about the primary."""
-_CODES: Final = {
-    RecoveryKind.DEAD_PRIMARY: "DeadMaster",
-    RecoveryKind.FENCE: "NeedsFence",
-    RecoveryKind.RESTARTED_PRIMARY: "RestartedPrimary",
-    RecoveryKind.READ_ONLY_PRIMARY: "NoWriteableMasterStructureWarning",
-    RecoveryKind.REWIND: "CanRewind",
-    RecoveryKind.REJOIN: "CanRejoin",
-    RecoveryKind.REBUILD: "NeedsRebuild",
-    RecoveryKind.RECONCILE: "DurabilityReduced",
-    RecoveryKind.UPSTREAM: "UpstreamNotRunning",
-    RecoveryKind.STANDBY: "StandbyMisplaced",
-    RecoveryKind.STOPPED_REPLICA: "ReplicaStopped",
+_FINDINGS: Final = {
+    RecoveryKind.DEAD_PRIMARY: FindingKind.DEAD_PRIMARY,
+    RecoveryKind.FENCE: FindingKind.NEEDS_FENCE,
+    RecoveryKind.RESTARTED_PRIMARY: FindingKind.RESTARTED_PRIMARY,
+    RecoveryKind.READ_ONLY_PRIMARY: FindingKind.READ_ONLY_PRIMARY,
+    RecoveryKind.REWIND: FindingKind.CAN_REWIND,
+    RecoveryKind.REJOIN: FindingKind.CAN_REJOIN,
+    RecoveryKind.REBUILD: FindingKind.NEEDS_REBUILD,
+    RecoveryKind.RECONCILE: FindingKind.DURABILITY_REDUCED,
+    RecoveryKind.UPSTREAM: FindingKind.UPSTREAM_NOT_RUNNING,
+    RecoveryKind.STANDBY: FindingKind.STANDBY_MISPLACED,
+    RecoveryKind.STOPPED_REPLICA: FindingKind.REPLICA_STOPPED,
 }
-_CODE_OF_RIVALS: Final = "SeveralPrimaries"
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,17 +259,17 @@ class DecisionInput:
         """Return the call for a procedure that follows from the record."""
         record, uuid = self.cluster.record, self.cluster.snapshot.uuid_of(server)
         assert record is not None
-        finding = Finding(record.cluster_id, record.alias, server, kind.name, _CODES[kind], True, uuid, reason)
+        finding = Finding(record.cluster_id, record.alias, server, _FINDINGS[kind], True, uuid, reason)
         return Action(row, replace(finding, procedure=kind), target)
 
     def rehearse(self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None) -> Plan:
         """Return the dry run of a procedure that an operator would request."""
-        finding = Finding(self.cluster.cluster_id, "", server, kind.name, "", actionable=True, procedure=kind)
+        finding = Finding(self.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=True, procedure=kind)
         return self.plan(Action(Row.REPORTED, finding, target, is_requested=True))
 
     def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
         """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between writers."""
-        code = _CODE_OF_RIVALS if kind is None else _CODES[kind]
+        code = (FindingKind.SEVERAL_PRIMARIES if kind is None else _FINDINGS[kind]).orchestrator_code
         blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, advice)
         return Wait(row, blocked, blocked)
 

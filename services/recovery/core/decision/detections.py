@@ -166,7 +166,7 @@ def detection_call(
         failed=finding.instance,
         cluster_alias=finding.cluster_alias,
         failed_server_uuid=finding.server_uuid,
-        orchestrator_code=finding.orchestrator_code,
+        orchestrator_code=finding.kind.orchestrator_code,
         detect_time=finding.detect_time,
         node=node,
         fencing_token=token,
@@ -181,11 +181,11 @@ def detection_call(
         automatic=finding.actionable,
     )
     began = finding.detect_time.isoformat() if finding.detect_time is not None else ""
-    text = f"{finding.cluster_id} {finding.instance} {finding.orchestrator_code} {began} {hook.subject}"
+    text = f"{finding.cluster_id} {finding.instance} {finding.kind.orchestrator_code} {began} {hook.subject}"
     return HookCall(hook, facts, str(uuid.uuid5(_NAMESPACE, text)), attempt)
 
 
 def _kind_of(finding: Finding) -> RecoveryKind:
     known = finding.recovery
-    guessed = (kind for part, kind in _KINDS if part in finding.kind)
+    guessed = (kind for part, kind in _KINDS if part in finding.kind.name)
     return known or next(guessed, RecoveryKind.DEAD_PRIMARY)

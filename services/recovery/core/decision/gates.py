@@ -31,7 +31,6 @@ from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.advice.advice import Advice, Request, WaitUntil, by_hand
-from services.shared.topology.codes import code_for
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +106,8 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
             superseded,
             by_hand(f"bring {finding.instance} back, or re-point the replicas that still depend on it"),
         )
-    is_unconfirmed = finding.kind.startswith("UNREACHABLE_")
-    code = code_for(finding.orchestrator_code)
+    is_unconfirmed = finding.kind.unreachable
+    code = finding.kind.code
     reason = "its failure is not confirmed" if is_unconfirmed else f"there is no automatic recovery for {code}"
     return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.advice or by_hand("repair it by hand"))
 
@@ -142,7 +141,7 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("switch", switch, "automatic recoveries are enabled", is_bypassed=True),
     Gate("pause", pause, "the cluster is not paused", is_bypassed=True),
     Gate("downtime", downtime, "it is not in downtime", is_bypassed=True),
-    Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {code_for(finding.orchestrator_code)}"),
+    Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {finding.kind.code}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
     Gate("observers", observers, seen_by, is_bypassed=True),
     Gate("throttle", throttle, "no replication thread was started there recently"),
@@ -177,7 +176,7 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
     return BlockedFinding(
         finding.cluster_id,
         finding.instance,
-        finding.orchestrator_code,
+        finding.kind.orchestrator_code,
         closed.blocker,
         closed.reason,
         closed.advice,

@@ -11,22 +11,23 @@ from typing import Final
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.registry.observers import Observation
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
-RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {
-    "DEAD_PRIMARY": RecoveryKind.DEAD_PRIMARY,
-    "DEAD_PRIMARY_AND_SOME_REPLICAS": RecoveryKind.DEAD_PRIMARY,
-    "STALLED_PRIMARY": RecoveryKind.DEAD_PRIMARY,
-    "DEAD_CO_PRIMARY": RecoveryKind.DEAD_CO_PRIMARY,
-    "DEAD_CO_PRIMARY_AND_SOME_REPLICAS": RecoveryKind.DEAD_CO_PRIMARY,
-    "DEAD_INTERMEDIATE": RecoveryKind.DEAD_INTERMEDIATE,
-    "DEAD_INTERMEDIATE_AND_SOME_REPLICAS": RecoveryKind.DEAD_INTERMEDIATE,
-    "DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA_FAILING_TO_CONNECT": RecoveryKind.DEAD_INTERMEDIATE,
-    "ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD": RecoveryKind.DEAD_INTERMEDIATE,
-    "DEAD_GROUP_MEMBER_WITH_REPLICAS": RecoveryKind.DEAD_GROUP_MEMBER,
-    "READ_ONLY_PRIMARY": RecoveryKind.READ_ONLY_PRIMARY,
+RECOVERABLE: Final[Mapping[FindingKind, RecoveryKind]] = {
+    FindingKind.DEAD_PRIMARY: RecoveryKind.DEAD_PRIMARY,
+    FindingKind.DEAD_PRIMARY_AND_SOME_REPLICAS: RecoveryKind.DEAD_PRIMARY,
+    FindingKind.STALLED_PRIMARY: RecoveryKind.DEAD_PRIMARY,
+    FindingKind.DEAD_CO_PRIMARY: RecoveryKind.DEAD_CO_PRIMARY,
+    FindingKind.DEAD_CO_PRIMARY_AND_SOME_REPLICAS: RecoveryKind.DEAD_CO_PRIMARY,
+    FindingKind.DEAD_INTERMEDIATE: RecoveryKind.DEAD_INTERMEDIATE,
+    FindingKind.DEAD_INTERMEDIATE_AND_SOME_REPLICAS: RecoveryKind.DEAD_INTERMEDIATE,
+    FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA_FAILING_TO_CONNECT: RecoveryKind.DEAD_INTERMEDIATE,
+    FindingKind.ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD: RecoveryKind.DEAD_INTERMEDIATE,
+    FindingKind.DEAD_GROUP_MEMBER_WITH_REPLICAS: RecoveryKind.DEAD_GROUP_MEMBER,
+    FindingKind.READ_ONLY_PRIMARY: RecoveryKind.READ_ONLY_PRIMARY,
 }
-"""The recovery for each finding, by the name that analysis uses; other findings have no recovery."""
+"""The recovery for each finding of analysis that has one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +35,6 @@ class Finding:
     """A problem of one instance, as reported by analysis; further fields as in `analysis.proto`.
 
     Attributes:
-        kind: Name of the kind without prefix (`DEAD_PRIMARY`).
         calls_for_recovery: It needs a recovery, now or soon; other findings do not.
         procedure: What it calls for, if it follows from the record of its cluster, and not from analysis.
     """
@@ -42,8 +42,7 @@ class Finding:
     cluster_id: str
     cluster_alias: str
     instance: InstanceKey
-    kind: str
-    orchestrator_code: str
+    kind: FindingKind
     actionable: bool
     server_uuid: str = ""
     description: str = ""
@@ -62,7 +61,7 @@ class Finding:
         """The kind of its recovery; None = there is none."""
         if self.procedure is not None:
             return self.procedure
-        if self.kind == "STALLED_PRIMARY" and self.co_primary:
+        if self.kind is FindingKind.STALLED_PRIMARY and self.co_primary:
             return RecoveryKind.DEAD_CO_PRIMARY
         return RecoveryKind.RECONNECT if self.connection_test_time else RECOVERABLE.get(self.kind)
 

@@ -25,6 +25,7 @@ from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.shared.mysql.gtid import abbreviated
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 LONGEST: Final = timedelta(days=1)
@@ -211,7 +212,7 @@ class HookFacts:
     @property
     def failure_type(self) -> str:
         """Orchestrator's name of the finding; like orchestrator, `DeadMaster` for every requested promotion."""
-        return "DeadMaster" if self.command else self.recovery.orchestrator_code
+        return FindingKind.DEAD_PRIMARY.orchestrator_code if self.command else self.recovery.orchestrator_code
 
     @property
     def loss(self) -> Loss | None:

@@ -22,7 +22,7 @@ from services.recovery.health.verdict import cause_of, headline_of, is_explained
 from services.shared.advice.convert import advice_to_proto, labelled
 from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.items import moment
-from services.shared.topology.codes import code_for
+from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 
 _MOST_TITLES: Final = 20

@@ -12,6 +12,7 @@ from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.messages.convert import change_to_proto
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, record_of, replica
@@ -61,7 +62,7 @@ async def test_rejoin_turns_back_when_the_primary_dies_and_would_be_replaced(dow
         await eventually(lambda: node.executor.holding, within=5)
         node.echo()
         fleet.dead.add(a.key)
-        node.find(Finding(CLUSTER, "shop", a.key, "DEAD_PRIMARY", "DeadMaster", actionable=True, downtimed=downtimed))
+        node.find(Finding(CLUSTER, "shop", a.key, FindingKind.DEAD_PRIMARY, actionable=True, downtimed=downtimed))
         await quiet(node)
         node.executor.hold_before = None
         node.executor.go_on.set()

@@ -14,13 +14,14 @@ from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint, OnFailure
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers
 from tests.support.recovery.topologies import CLUSTER, NOW, P, primary, replica, snapshot
 
 HOUR: Final = timedelta(hours=1)
 SECOND: Final = timedelta(seconds=1)
-SUSPECT: Final = replace(FINDING, kind="UNREACHABLE_PRIMARY", orchestrator_code="UnreachableMaster", actionable=False)
+SUSPECT: Final = replace(FINDING, kind=FindingKind.UNREACHABLE_PRIMARY, actionable=False)
 POINT: Final = HookPoint.ON_FAILURE_DETECTION
 
 
@@ -36,7 +37,7 @@ class Watch:
         """Return the codes that hooks are to be told of."""
         self.now += after
         told = self.detections.update(findings, self.records, self.now, leads=leads, led=led)
-        return [each.orchestrator_code for each in told]
+        return [each.kind.orchestrator_code for each in told]
 
     def closed(self, state: RecoveryState) -> None:
         recovery = Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=state)
@@ -49,7 +50,7 @@ def test_instance_is_told_of_once_as_suspect_and_once_as_failed() -> None:
     assert watch.sees(SUSPECT) == ["UnreachableMaster"]
     assert watch.sees(SUSPECT) == []
     assert watch.sees(FINDING) == ["DeadMaster"]
-    assert watch.sees(replace(FINDING, orchestrator_code="DeadMasterAndSomeReplicas")) == []
+    assert watch.sees(replace(FINDING, kind=FindingKind.DEAD_PRIMARY_AND_SOME_REPLICAS)) == []
     assert watch.sees() == []
     assert watch.sees(SUSPECT) == []
 
@@ -150,13 +151,13 @@ def test_hooks_that_vetoed_are_asked_again_after_pauses_that_grow() -> None:
 @pytest.mark.parametrize(
     ("kind", "word"),
     [
-        ("DEAD_PRIMARY", "master"),
-        ("UNREACHABLE_PRIMARY", "master"),
-        ("UNREACHABLE_CO_PRIMARY", "co-master"),
-        ("UNREACHABLE_INTERMEDIATE", "intermediate-master"),
+        (FindingKind.DEAD_PRIMARY, "master"),
+        (FindingKind.UNREACHABLE_PRIMARY, "master"),
+        (FindingKind.UNREACHABLE_CO_PRIMARY, "co-master"),
+        (FindingKind.UNREACHABLE_INTERMEDIATE, "intermediate-master"),
     ],
 )
-def test_hook_is_told_of_the_finding(kind: str, word: str) -> None:
+def test_hook_is_told_of_the_finding(kind: FindingKind, word: str) -> None:
     fleet = snapshot(primary(), replica("a", 110), replica("b", 90))
 
     call = detection_call(hook(POINT, "page"), replace(FINDING, kind=kind, description="it is dead"), fleet, "node1", 7)
