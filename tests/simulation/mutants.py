@@ -61,7 +61,12 @@ _OF_THE_JUDGE: Final = (
         "loss.state is not LossState.PROVEN_NONE",
         "loss.state is LossState.BOUNDED",
     ),
-    Mutant("fence-not-required", f"{_CORE}.safety.single_writer:_waiver", "if policy.fence_required:", "if False:"),
+    Mutant(
+        "fence-not-required",
+        f"{_CORE}.safety.single_writer:_waiver_of_failed",
+        "if situation.policy.fence_required:",
+        "if False:",
+    ),
     Mutant(
         "failover-never-starts",
         f"{_CORE}.cluster.gates:_actionable",
@@ -73,9 +78,9 @@ _OF_THE_JUDGE: Final = (
 _OF_A_READER: Final = (
     Mutant(
         "required-fence-waived-for-silent-primary",
-        f"{_CORE}.safety.single_writer:_waiver",
-        "if policy.fence_required:",
-        "if policy.fence_required and contact is _Contact.RESPONDS:",
+        f"{_CORE}.safety.single_writer:_waiver_of_failed",
+        "if situation.policy.fence_required:",
+        "if situation.policy.fence_required and state not in (State.SILENT, State.UNREAD):",
     ),
     Mutant(
         "maybe-promoted-trusted-by-old-reading",

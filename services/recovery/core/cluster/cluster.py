@@ -159,6 +159,19 @@ class Cluster:
         """Return where the record has members with these roles, whichever servers respond there."""
         return [self.snapshot.known_as(record.endpoint) for record in self._records if record.role in roles]
 
+    def role_and_state(self, server: Instance) -> tuple[Role | None, State]:
+        """Classify whichever server has an address, by its last reading: clients reach it, even if it is no member.
+
+        It has the role that is recorded there, else that of a new replica; None: the cluster has no record.
+        """
+        record = min(
+            (record for record in self._records if self.snapshot.known_as(record.endpoint) == server.key),
+            key=lambda record: (record.role not in REPLACED, record.role not in (Role.CLAIMED, Role.RIVAL)),
+            default=MemberRecord(server.server_uuid, server.key, Role.REPLICA),
+        )
+        state = classify(record, server, server if server.reading.last_check_valid else None, None)
+        return None if self.record is None else record.role, state
+
     @cached_property
     def replaced(self) -> frozenset[InstanceKey]:
         """The servers that must not take writes, by their roles."""

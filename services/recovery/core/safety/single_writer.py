@@ -9,6 +9,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.positions import executed
@@ -16,7 +17,7 @@ from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.role import Role
+from services.shared.topology.role import REPLACED, Role
 
 
 class Waiver(enum.Enum):
@@ -32,11 +33,6 @@ class Waiver(enum.Enum):
     CO_PRIMARY = "it is one of an intended pair of co-primaries"
     GROUP_MEMBER = "its Galera cluster or replication group decides where writes are accepted"
     OVERRIDE = "an operator has allowed this"
-
-
-class _Contact(enum.Enum):
-    RESPONDS = enum.auto()
-    SILENT = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,57 +100,50 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
 
 def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
     """Return why a server that may accept writes does not forbid them on the target; the first row that matches."""
-    policy = situation.policy
-    contact = _Contact.RESPONDS if server.reading.last_check_valid else _Contact.SILENT
-    match _role_in_recovery(server, situation), contact:
-        case Role.PRIMARY, _ if policy.fence_required:
-            return None
-        case Role.PRIMARY, _ if situation.is_forced:
-            return Waiver.OVERRIDE
-        case Role.PRIMARY, _ if situation.kind.counts_as_promotion and situation.is_locked_out:
-            return Waiver.STALLED_PRIMARY
-        case Role.PRIMARY, _Contact.SILENT if situation.kind.counts_as_promotion and not situation.refused_fence:
-            return Waiver.FAILED_PRIMARY
-        case Role.CLAIMED, _Contact.SILENT if _is_replaceable_candidate(server, target, situation):
-            return Waiver.ENDED_CANDIDATE
-        case Role.PRIMARY | Role.CLAIMED, _:
+    role, state = situation.cluster.role_and_state(server)
+    if server.key == situation.failed:
+        return _waiver_of_failed(state, situation)
+    match role, state:
+        case _, State.SILENT | State.UNREAD if server.key in situation.maybe_promoted:
+            return Waiver.ENDED_CANDIDATE if _is_replaceable_candidate(server, target, situation) else None
+        case _ if server.key in situation.maybe_promoted:
             return None
         case _ if server.group is not None and server.group.name:
             return Waiver.GROUP_MEMBER
-        case Role.DEPOSED, _Contact.RESPONDS if server.stalled and server.tx_read_only:
-            return Waiver.STALLED_PRIMARY
-        case _, _Contact.RESPONDS if target is None and _is_co_primary(server, situation):
-            return Waiver.CO_PRIMARY  # The failover of a pair keeps this one as its primary.
-        case _, _Contact.RESPONDS if _is_busy_replica(server, situation):
-            return Waiver.BUSY_REPLICA
-        case Role.REPLICA, _ if _is_unrelated(server, situation):
+        case Role.REPLICA | Role.LEFT, _ if _is_unrelated(server, situation):
             return Waiver.UNRELATED_SERVER
-        case _, _Contact.RESPONDS if server.sources and server.key in situation.cluster.hands_off:
-            return Waiver.OVERRIDE
-        case Role.REPLICA | Role.DEPOSED | None, _Contact.SILENT if not _was_seen_as_primary(server, situation):
-            return Waiver.SILENT_REPLICA
-        case Role.DEPOSED | None, _Contact.SILENT:
-            return Waiver.FORMER_PRIMARY
-        case _, _Contact.SILENT if situation.is_forced:
+        case _, State.SILENT | State.UNREAD:
+            return _waiver_of_silent(server, role, situation)
+        case Role.DEPOSED | Role.FENCED | Role.DIVERGED | Role.COPYING, _ if server.stalled and server.tx_read_only:
+            return Waiver.STALLED_PRIMARY
+        case _ if target is None and _is_co_primary(server, situation):
+            return Waiver.CO_PRIMARY  # The failover of a pair keeps this one as its primary.
+        case _ if _is_busy_replica(server, situation):
+            return Waiver.BUSY_REPLICA
+        case _ if server.sources and server.key in situation.cluster.hands_off:
             return Waiver.OVERRIDE
     return None
 
 
-def _role_in_recovery(server: Instance, situation: Situation) -> Role | None:
-    """Return the role that the waivers distinguish; None: the cluster has no record.
+def _waiver_of_failed(state: State, situation: Situation) -> Waiver | None:
+    match state:
+        case _ if situation.policy.fence_required:
+            return None
+        case _ if situation.is_forced:
+            return Waiver.OVERRIDE
+        case _ if situation.kind.counts_as_promotion and situation.is_locked_out:
+            return Waiver.STALLED_PRIMARY
+        case State.SILENT | State.UNREAD if situation.kind.counts_as_promotion and not situation.refused_fence:
+            return Waiver.FAILED_PRIMARY
+    return None
 
-    `PRIMARY` is the server that this recovery is about, and `CLAIMED` one that it may have promoted. `RIVAL` is one
-    that others may have promoted, and `DEPOSED` any that has been replaced.
-    """
-    if server.key == situation.failed:
-        return Role.PRIMARY
-    if server.key in situation.maybe_promoted:
-        return Role.CLAIMED
-    if situation.cluster.record is None:
-        return None
-    if server.key in situation.cluster.replaced:
-        return Role.DEPOSED
-    return Role.RIVAL if server.key in situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL) else Role.REPLICA
+
+def _waiver_of_silent(server: Instance, role: Role | None, situation: Situation) -> Waiver | None:
+    if role not in (Role.CLAIMED, Role.RIVAL) and not _was_seen_as_primary(server, situation):
+        return Waiver.SILENT_REPLICA
+    if role is None or role in REPLACED:
+        return Waiver.FORMER_PRIMARY
+    return Waiver.OVERRIDE if situation.is_forced else None
 
 
 def _is_replaceable_candidate(candidate: Instance, target: InstanceKey | None, situation: Situation) -> bool:
