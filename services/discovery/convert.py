@@ -17,6 +17,7 @@ from services.discovery.core.naming import HostName
 from services.discovery.core.selection import InstanceFilter
 from services.shared.runtime.mapping import duration_to_proto, mapping, time_from_proto
 from services.shared.topology.convert import (
+    drift_from_proto,
     instance_from_proto,
     instance_to_proto,
     key_from_proto,
@@ -67,7 +68,12 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
     primary = record.primary
     former_uuids = {former.server_uuid.lower() for former in primary.former}
     members = tuple(
-        RecordedMember(member.server_uuid.lower(), key_from_proto(member.endpoint), role_from_proto(member.role))
+        RecordedMember(
+            member.server_uuid.lower(),
+            key_from_proto(member.endpoint),
+            role_from_proto(member.role),
+            tuple(map(drift_from_proto, member.drift)),
+        )
         for member in record.members
     )
     return DirectoryEntry(
@@ -127,7 +133,7 @@ def refused_to_proto(refused: Mapping[InstanceKey, str]) -> list[pb.RefusedEndpo
 _BASIC_INSTANCE: Final = frozenset(
     {
         *("endpoint", "server_uuid", "cluster_id", "alias", "flavor", "version", "data_center", "read_only"),
-        *("errant_gtid_set", "errant_gtid_unknown_reason", "downtime", "reading", "channels", "role"),
+        *("errant_gtid_set", "errant_gtid_unknown_reason", "downtime", "reading", "channels", "role", "drift"),
     }
 )
 _BASIC_READING: Final = frozenset({"last_check_valid", "error"})

@@ -15,8 +15,8 @@ class Healing(enum.Enum):
     """A mechanism, by the rows that call for it, and the option of `primacy policy set` that switches it off."""
 
     REWIND = (Row.REWIND,), "--no-rewind"
-    REBUILD_OF_UNACKNOWLEDGED = (Row.UNACKNOWLEDGED,), "--no-rebuild-unacknowledged"
-    START_OF_REPLICATION = (Row.STOPPED, Row.MISSED_RETURN), "--no-start-stopped-replication"
+    REBUILD_OF_UNACKNOWLEDGED = (Row.ONLY_UNACKNOWLEDGED_WRITES,), "--no-rebuild-unacknowledged"
+    START_OF_REPLICATION = (Row.STOPPED_REPLICA, Row.SOURCE_IS_BACK), "--no-start-stopped-replication"
 
     def __init__(self, rows: tuple[Row, ...], off_option: str) -> None:
         self.rows, self.off_option = rows, off_option

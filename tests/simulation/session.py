@@ -24,7 +24,6 @@ from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
-from services.shared.mysql.extra_transactions import passed_writes
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.own_writes import continued_write_time
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
@@ -323,7 +322,6 @@ class ModelSession(port.Session):
         reading = altered(
             known,
             **{name: getattr(seen, name) for name in _FIELDS},
-            passed_writes=passed_writes(known, seen.mariadb_gtid_state),
             server_uuid=known.server_uuid if self.dialect.mariadb else seen.server_uuid,
             channels_left_over=known.channels_left_over and not seen.read_only,
             reading=Reading(now, now, now, last_check_valid=True),

@@ -144,7 +144,14 @@ def assert_whole(fleet: Fleet, primaries: Collection[Server]) -> None:
     fleet.checker.check_whole(cluster)
 
 
-@case(WRITABLE, Row.FAILED, Row.DEPOSED, Row.OTHER_WRITER, Row.OTHER_SERVER, Row.REINSTALLED)
+@case(
+    WRITABLE,
+    Row.DEAD_PRIMARY,
+    Row.FORMER_PRIMARY_IS_WRITABLE,
+    Row.OTHER_WRITER_AT_ITS_ADDRESS,
+    Row.REINSTALLED_PRIMARY,
+    Row.REINSTALLED_FORMER_PRIMARY,
+)
 async def primary_returns_empty_in_the_hour_after_a_failover(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     await inject(fleet, Action.KILL, cluster.members[0], 4)
@@ -172,7 +179,7 @@ async def former_primary_becomes_the_primary_of_another_cluster(fleet: Fleet) ->
     assert (roles(fleet), recoveries(fleet, RecoveryKind.FENCE)) == ({"r1": "primary", "r2": "replica"}, [])
 
 
-@case(WRITABLE, Row.PROMOTED_BY_HAND, Row.BESIDE_RIVAL, Row.ADOPT)
+@case(WRITABLE, Row.PROMOTED_BY_SQL, Row.RESTART_IN_A_SPLIT_BRAIN, Row.FAILOVER_BY_SQL)
 async def replica_is_promoted_while_all_nodes_are_down(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     p, r1, _ = cluster.members
@@ -186,7 +193,7 @@ async def replica_is_promoted_while_all_nodes_are_down(fleet: Fleet) -> None:
     assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "replica"}
 
 
-@case(READ_ONLY, Row.REOPEN)
+@case(READ_ONLY, Row.RESTARTED_PRIMARY)
 async def downtime_ends_as_soon_as_the_restarted_primary_responds(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
     await run(fleet, f"server downtime begin {p.key}")
@@ -198,7 +205,7 @@ async def downtime_ends_as_soon_as_the_restarted_primary_responds(fleet: Fleet) 
     assert not recoveries(fleet, RecoveryKind.DEAD_PRIMARY)
 
 
-@case(READ_ONLY, Row.REOPEN)
+@case(READ_ONLY, Row.RESTARTED_PRIMARY)
 async def promoted_server_restarts_and_a_replica_of_its_predecessor_returns_first(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     r2.kill()
@@ -248,7 +255,7 @@ async def record_outlasts_the_journal(fleet: Fleet) -> None:
     assert errant.harmless, errant
 
 
-@case(replace(READ_ONLY, fleet_policy=STRICT), Row.DRIFT)
+@case(replace(READ_ONLY, fleet_policy=STRICT), Row.RECONCILIATION)
 async def replica_is_listed_before_it_acknowledges(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
     await inject(fleet, Action.ADD_REPLICA, p)
@@ -283,7 +290,7 @@ async def replica_of_a_strict_cluster_is_forgotten_only_once_it_has_stopped(flee
     assert cluster.published in (r1, r2)
 
 
-@case(READ_ONLY, Row.BRANCH, Row.RIVAL)
+@case(READ_ONLY, Row.TWO_WRITERS, Row.SPLIT_BRAIN)
 async def branch_that_was_cut_off_on_purpose_becomes_a_cluster(fleet: Fleet) -> None:
     p, _, r2 = fleet.clusters[0].members
     await inject(fleet, Action.SPLIT, r2)
@@ -338,7 +345,7 @@ async def blank_server_is_cloned_into_a_cluster_without_an_alarm(fleet: Fleet) -
     assert (roles(fleet)["n"], len(recovery_node(fleet).state.primaries)) == ("replica", 1)
 
 
-@case(READ_ONLY, Row.PROMOTED_BY_HAND, Row.CLAIM_ENDED)
+@case(READ_ONLY, Row.PROMOTED_BY_SQL, Row.SPLIT_BRAIN_HAS_ENDED)
 async def promotion_by_hand_is_taken_back_during_a_pause(fleet: Fleet) -> None:
     p, r1, _ = fleet.clusters[0].members
     await run(fleet, f"pause {p.key}")
@@ -392,7 +399,7 @@ async def diverged_server_is_fenced_once_after_a_restart(fleet: Fleet) -> None:
     assert len(recoveries(fleet, RecoveryKind.FENCE)) == fence_count + 1
 
 
-@case(READ_ONLY, Row.FENCE_LIFTED, Row.STRANDED)
+@case(READ_ONLY, Row.FORMER_PRIMARY_IS_WRITABLE, Row.SOURCE_WAS_REPLACED)
 async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     p, *replicas = cluster.members
@@ -424,7 +431,7 @@ async def _switch_over_and_restore_channel(fleet: Fleet, *, is_served: bool) -> 
     assert (r2.channel.replicates, r2.channel.info.source) == (True, r1.key)
 
 
-@case(READ_ONLY, Row.UNSERVED, node_count=1)
+@case(READ_ONLY, Row.SOURCE_LACKS_LOGS, node_count=1)
 async def former_primary_cannot_serve_a_restored_channel(fleet: Fleet) -> None:
     await _switch_over_and_restore_channel(fleet, is_served=False)
 
@@ -460,7 +467,7 @@ async def fence_is_retransmitted_long_after_its_rollback_has_failed(fleet: Fleet
     assert (delayed.is_killed, p.admits(Account.APPLICATION)) == (True, True)
 
 
-@case(WRITABLE, Row.STARTED_WRITABLE)
+@case(WRITABLE, Row.REPLICA_STARTS_WRITABLE)
 async def replica_starts_writable(fleet: Fleet) -> None:
     p, r1, _ = fleet.clusters[0].members
     await inject(fleet, Action.KILL, r1, 2)
@@ -470,7 +477,7 @@ async def replica_starts_writable(fleet: Fleet) -> None:
     assert_whole(fleet, [p])
 
 
-@case(READ_ONLY, Row.LOST_DATA)
+@case(READ_ONLY, Row.PRIMARY_LOST_DATA)
 async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
     p, *replicas = fleet.clusters[0].members
     snapshot = p.data.snapshot()
@@ -487,7 +494,15 @@ async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
     assert fleet.clusters[0].published in replicas
 
 
-@case(WRITABLE, Row.PRIMARY_FORKED, Row.FORK_RECEIVED, Row.FORK_STAYS, Row.FORK_ACCEPTED, Row.FORKED, Row.NEEDS_BACKUP)
+@case(
+    WRITABLE,
+    Row.PRIMARY_FORKED,
+    Row.FORK_RECEIVED,
+    Row.FORK_STAYS,
+    Row.FORK_ACCEPTED,
+    Row.SEVERE_DRIFT,
+    Row.NEEDS_BACKUP,
+)
 async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await run(fleet, f"pause {p.key} --reason restore")
@@ -517,7 +532,7 @@ async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> No
     assert_whole(fleet, [p])
 
 
-@case(replace(READ_ONLY, fleet_policy="--replica-wait 8s"), Row.SILENT_REPLICA, Row.SILENT_AT_SETBACK)
+@case(replace(READ_ONLY, fleet_policy="--replica-wait 8s"), Row.REPLICA_MAY_HAVE_MORE, Row.MISSED_A_DATA_LOSS)
 async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await run(fleet, f"server replication stop {r1.key}")
@@ -571,7 +586,7 @@ async def restart_beside_silent_replica(fleet: Fleet, *, loses_writes: bool) -> 
     await wait(fleet, 8)
 
 
-@case(UNFLUSHED, Row.SILENT_AT_RESTART, Row.RETURN_COMPARED, node_count=1)
+@case(UNFLUSHED, Row.MISSED_A_RESTART, Row.RETURN_COMPARED, node_count=1)
 async def replica_that_was_silent_at_a_harmless_restart_needs_no_operator(fleet: Fleet) -> None:
     await restart_beside_silent_replica(fleet, loses_writes=False)
     assert "unknown" not in " ".join(health_of(fleet).story.why)
@@ -586,12 +601,12 @@ async def replica_that_returns_with_what_no_node_saw_the_primary_lose_is_forked(
 
 
 for flavor in Flavor:
-    case(replace(UNFLUSHED, flavor=flavor), Row.SILENT_AT_RESTART, Row.RETURN_COMPARED, node_count=1)(
+    case(replace(UNFLUSHED, flavor=flavor), Row.MISSED_A_RESTART, Row.RETURN_COMPARED, node_count=1)(
         replica_that_returns_with_what_no_node_saw_the_primary_lose_is_forked
     )
 
 
-@case(replace(WRITABLE, flavor=Flavor.MARIADB), Row.PRIMARY_FORKED, Row.LOST_DATA, node_count=1)
+@case(replace(WRITABLE, flavor=Flavor.MARIADB), Row.PRIMARY_FORKED, Row.PRIMARY_LOST_DATA, node_count=1)
 async def replicas_that_an_emptied_mariadb_primary_accepts_are_not_forked(fleet: Fleet) -> None:
     p, *replicas = fleet.clusters[0].members
     for replica in replicas:
@@ -644,7 +659,7 @@ async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: F
     assert roles(fleet) == {"p": "primary", "r1": "deposed", "r2": "diverged"}
 
 
-@case(READ_ONLY, Row.REPORTED)
+@case(READ_ONLY, Row.OTHER_FINDING)
 async def primary_that_was_made_read_only_is_reopened_only_by_policy(fleet: Fleet) -> None:
     p = fleet.clusters[0].members[0]
     set_read_only(p, "ON")
@@ -677,7 +692,7 @@ async def open_writes(fleet: Fleet) -> None:
     assert fleet.world.now_s - fleet.clusters[0].routed_s < 1
 
 
-@case(WRITABLE, Row.WRITES_CLOSED, Row.RESTART_CONFIRMED, node_count=1)
+@case(WRITABLE, Row.WRITES_ARE_CLOSED, Row.RESTART_IS_ACCEPTED, node_count=1)
 async def closed_primary_starts_writable(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
     p = cluster.members[0]
@@ -715,12 +730,12 @@ async def closed_cluster_changes_its_primary(fleet: Fleet) -> None:
 
 
 for flavor in Flavor:
-    case(replace(READ_ONLY, flavor=flavor, fleet_policy=STRICT), Row.FAILED, node_count=1)(
+    case(replace(READ_ONLY, flavor=flavor, fleet_policy=STRICT), Row.DEAD_PRIMARY, node_count=1)(
         closed_cluster_changes_its_primary
     )
 
 
-@case(READ_ONLY, Row.ADOPT, Row.WRITES_CLOSED, node_count=1)
+@case(READ_ONLY, Row.FAILOVER_BY_SQL, Row.WRITES_ARE_CLOSED, node_count=1)
 async def closed_cluster_adopts_a_server_and_rebuilds_a_replica(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await run(fleet, f"server read-only {p.key} on --reason moved")
@@ -736,7 +751,7 @@ async def closed_cluster_adopts_a_server_and_rebuilds_a_replica(fleet: Fleet) ->
     await open_writes(fleet)
 
 
-@case(replace(READ_ONLY, topology="p@dc1 -> r1@dc2(r2@dc3)"), Row.REPORTED)
+@case(replace(READ_ONLY, topology="p@dc1 -> r1@dc2(r2@dc3)"), Row.OTHER_FINDING)
 async def replica_of_a_dead_replica_is_relocated(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     r1.kill()

@@ -93,10 +93,10 @@ def test_failover_is_not_decided_again_while_it_is_registered() -> None:
         fleet.clusters[0].members[0].kill()
         outage = asyncio.create_task(outage_s(fleet))
         await asyncio.sleep(0.05)
-        count = app.decisions.row_counts[Row.FAILED]
+        count = app.decisions.row_counts[Row.DEAD_PRIMARY]
         app.consider()
         await asyncio.sleep(0.1)
-        assert app.decisions.row_counts[Row.FAILED] == count > 0
+        assert app.decisions.row_counts[Row.DEAD_PRIMARY] == count > 0
         await outage
 
     run(script, THREE)

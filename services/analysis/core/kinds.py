@@ -162,6 +162,7 @@ NOTICES: Final[Mapping[FindingKind, str]] = {
     _K.UPSTREAM_NOT_ACCEPTED: "an import would not move to a new primary",
     _K.NOT_PROTECTED: "no replica may be promoted",
     _K.ERRANT_TRANSACTIONS: "a server has transactions that its primary lacks",
+    _K.DATA_DRIFT: "a replica may have other rows than its GTIDs imply",
     _K.UNACKNOWLEDGED_TRANSACTIONS: "a former primary has transactions that no client saw committed",
     _K.CAN_REJOIN: "a former primary does not replicate",
     _K.DETACHED: "a replica has no source",

@@ -184,15 +184,15 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         _check_time(note.next_try_time.seconds, "notes.next_try_time")
         text_from_request(note.failed_kind, "notes.failed_kind", required=False)
         text_from_request(note.stop_cause, "notes.stop_cause", required=False)
-        text_from_request(note.uncompared_copy, "notes.uncompared_copy", required=False)
         _data_from_request(note.acknowledged + note.errant, "notes.errant")
         text_from_request(note.subcluster, "notes.subcluster", required=False)
-        text_from_request(note.rewound, "notes.rewound", required=False)
         text_from_request(note.rewind_id, "notes.rewind_id", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
-        for name in ("position", "skipped", "filtered_until", "unverified_after"):
-            if len(getattr(note, name)) > MAX_POSITION:
+        if len({drift.cause for drift in note.drift}) < len(note.drift):
+            raise InvalidField("notes.drift", "has a cause twice")
+        for name, gtid_set in (("position", note.position), *(("drift", drift.gtid_set) for drift in note.drift)):
+            if len(gtid_set) > MAX_POSITION:
                 raise InvalidField(f"notes.{name}", f"is longer than {MAX_POSITION} characters")
     return tuple(map(_member_from_proto, notes))
 

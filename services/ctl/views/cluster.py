@@ -26,6 +26,8 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
+from services.shared.topology.convert import drift_from_proto
+from services.shared.topology.drift import drift_text
 
 _SETTLED = (topology_pb2.ROLE_PRIMARY, topology_pb2.ROLE_REPLICA)
 
@@ -129,14 +131,8 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
         yield f"has the role {enum_word(topology_pb2.Role, member.role)}, but is not monitored"
     if member.server_uuid == cluster.partner:
         yield "is the declared co-primary"
-    if member.forked:
-        yield "is forked: its GTIDs may name other rows"
-    if member.skipped:
-        yield f"has skipped {member.skipped}"
-    if member.filtered:
-        yield "has replicated through filters, and may lack rows"
-    if member.unverified:
-        yield "is unverified: since a restart of a primary, its GTIDs may name other transactions"
+    if member.drift:
+        yield drift_text(map(drift_from_proto, member.drift), subject="").lstrip()
     if member.HasField("next_try_time"):
         yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
 

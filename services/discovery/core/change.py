@@ -31,7 +31,6 @@ _OWN_PROGRESS: Final = (
     "purged_gtid_set",
     "binlog_gtid_position",
     "mariadb_gtid_state",
-    "passed_writes",
     "connection_count",
     "grey",
 )
@@ -51,6 +50,7 @@ _CHANNEL_PROGRESS: Final = (
 _OWN_DERIVED: Final = (
     "cluster_id",
     "role",
+    "drift",
     "errant_gtid_set",
     "errant_gtid_unknown_reason",
     "data_center",

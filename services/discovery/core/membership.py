@@ -18,6 +18,7 @@ from uuid import UUID, uuid5
 from services.discovery.core.model import DirectoryEntry, RecordedMember
 from services.discovery.core.replication_graph import Graph, Tree
 from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -168,6 +169,11 @@ class Membership:
             return None
         is_copy = member.endpoint != instance.key and member.endpoint in self._graph.known_under(member.server_uuid)
         return None if is_copy else member.role
+
+    def drift(self, instance: Instance) -> Drifts:
+        """Return the data drift that a record has of an instance."""
+        member = self._records.member(self._records.cluster_of(instance.server_uuid) or "", instance.server_uuid)
+        return () if member is None else member.drift
 
     def other_clusters(self, instance: Instance) -> tuple[str, ...]:
         """Return the other clusters from which an instance replicates."""

@@ -10,6 +10,7 @@ from typing import Any
 
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.channel import Upstream
+from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap
@@ -114,6 +115,7 @@ class RecordedMember:
     server_uuid: str
     endpoint: InstanceKey
     role: Role | None
+    drift: Drifts = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from services.shared.mysql.extra_transactions import applied_position, newest_by
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance, Setback
-from services.shared.topology.process import has_restarted, start_time, started_after_start
+from services.shared.topology.process import has_restarted
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
@@ -105,10 +105,7 @@ def setback_of(
     try:
         if (newest := _newest(old, new, replicas, now, primary=primary)) is None:
             return None
-        if (setback := _remaining(newest, old, new, replicas, primary=primary)) is None:
-            return newest.earlier
-        lacking = {replica.server_uuid for replica in replicas if _lacks_lost(replica, new, setback.whole)}
-        return replace(setback, unaffected=tuple(sorted(lacking.union(setback.unaffected))))
+        return _remaining(newest, old, new, replicas, primary=primary) or newest.earlier
     except GtidFormatError:
         return old.setback
 
@@ -142,25 +139,6 @@ def _is_no_copy(old: Instance, new: Instance) -> bool:
     return old.role is Role.REPLICA or (is_empty and old.role in (Role.LEFT, Role.FENCED, Role.DEPOSED))
 
 
-def _lacks_lost(replica: Instance, source: Instance, setback: Setback) -> bool:
-    """Return whether a replica had none of the lost GTIDs at a time when the process that had them had ended.
-
-    That is the time of its reading, or of its own start. MySQL may start with a relay log that no reading shows.
-    """
-    read_time, lost = replica.gtid_read_time, difference(source.flavor, setback.gtid_set)
-    if not lost or replica.flavor is not source.flavor or len(replica.channels) != 1:
-        return False
-    (channel,) = replica.channels
-    if not channel.gtid_positioning or not replica.reading.last_check_valid:
-        return False
-    at_start = replica.restart_gtid_set if replica.flavor is Flavor.MARIADB else None
-    if at_start is not None and started_after_start(replica, source):
-        return difference(source.flavor, lost, at_start) == lost
-    start = start_time(source)
-    is_later = read_time is not None and start is not None and read_time > start
-    return is_later and difference(source.flavor, lost, replica.executed_gtid_set, channel.received_gtid_set) == lost
-
-
 def _newest(
     old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
 ) -> Setback | None:
@@ -181,7 +159,7 @@ def _newest(
         return replace(detected, earlier_gtid_set=earlier, earlier_process=known.process)
     lost = difference(new.flavor, ",".join(filter(None, (known.gtid_set, detected.gtid_set))))
     of_replica = known.of_replica and detected.of_replica
-    return replace(known, gtid_set=lost, process=detected.process, of_replica=of_replica, unaffected=())
+    return replace(known, gtid_set=lost, process=detected.process, of_replica=of_replica)
 
 
 def _has_written(server: Instance, lost: str) -> bool:

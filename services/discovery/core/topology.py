@@ -43,7 +43,6 @@ from services.discovery.core.observe import with_membership
 from services.discovery.core.replication_graph import Graph, LeftOverChannels, edges
 from services.discovery.core.setbacks import may_be_set_back, setback_of
 from services.discovery.core.suspicion import is_over
-from services.shared.mysql.extra_transactions import passed_writes
 from services.shared.registry.items import FLEET, Registry, scopes_of
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
@@ -127,7 +126,7 @@ class Topology:
         if isinstance(result.outcome, ProbeFailure):
             reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
-        if (continued := _with_past(old, result.outcome)) is not result.outcome:
+        if (continued := with_membership(old, result.outcome)) is not result.outcome:
             return self.apply(replace(result, outcome=continued))
         self._comparison.note_read(key, result.started_ns, result.finished_ns)
         self._read.pop(key, None)
@@ -541,7 +540,7 @@ class Topology:
         published = self.instances.get(instance.key, instance)
         errant = self._comparison.errant(instance, published, co_primary=co_primary)
         role = self._membership.role(instance)
-        if role is Role.COPYING:  # Its data is replaced. If that fails, the record still has the fork.
+        if role is Role.COPYING:  # Its data is replaced. If that fails, the record still has its drift.
             self._setbacks[instance.key] = None
         derived = altered(
             instance,
@@ -550,6 +549,7 @@ class Topology:
             first_seen_time=self._first_seen(instance, now),
             cluster_id=cluster_id,
             role=role,
+            drift=self._membership.drift(instance),
             depth=self._membership.depth(instance.key),
             co_primary=co_primary,
             errant_gtid_set=errant.gtids,
@@ -571,10 +571,3 @@ class Topology:
         published = self.instances.get(instance.key)
         known = published.first_seen_time if published is not None else None
         return known or (now if instance.server_uuid else None)
-
-
-def _with_past(old: Instance, probed: Instance) -> Instance:
-    """Return a reading with what only earlier ones show, or the same object: a new prober knows no past."""
-    probed = with_membership(old, probed)
-    passed = passed_writes(old, probed.mariadb_gtid_state) if old.server_uuid == probed.server_uuid else ""
-    return probed if passed == probed.passed_writes else altered(probed, passed_writes=passed)

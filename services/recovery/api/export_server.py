@@ -107,7 +107,7 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         instance = snapshot.instances.get(server)
         record = None if instance is None else self._node_state.primaries.get(instance.cluster_id)
         member = None if record is None else record.member_at(snapshot, server)
-        return member.rewind_id if member is not None and member.rewound else ""
+        return member.rewind_id if member is not None else ""
 
     def _primary_for(self, server: InstanceKey) -> InstanceKey:
         snapshot = self._node_state.snapshot

@@ -261,7 +261,7 @@ class RecoveryApp:
             finding, context = action.finding, self._gate_context(action.finding)
             recovery = recovery_of_action(self.node, action, passed_gates(finding, context, gates_of(action)))
             # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
-            is_limited = promotes(finding, context) and action.row is not Row.ADOPT
+            is_limited = promotes(finding, context) and action.row is not Row.FAILOVER_BY_SQL
             period = self._block_period(cluster_id) if is_limited else NO_BLOCK
             work = partial(self._recoveries.run, recovery, period, notes=decision.notes)
             return self._begin(cluster_id, work) if action.is_reported else self._recoveries.start(cluster_id, work)

@@ -119,7 +119,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
         recovery = replace(recovery, cluster_alias=node.state.alias_of(record))
     if action.row is Row.REWIND:
         recovery = replace(recovery, rewound=node.agents.tails()[action.server])
-    if action.row is Row.ADOPT:
+    if action.row is Row.FAILOVER_BY_SQL:
         recovery = replace(recovery, options=RecoveryOptions(successor=action.target))
     elif action.target is not None:
         loss, errant = _as_recorded(record, snapshot.uuid_of(action.server))
@@ -129,7 +129,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
             successor_server_uuid=snapshot.uuid_of(action.target),
             loss=loss,
             extra=errant,
-            options=RecoveryOptions(only_unacknowledged=action.row is Row.UNACKNOWLEDGED),
+            options=RecoveryOptions(only_unacknowledged=action.row is Row.ONLY_UNACKNOWLEDGED_WRITES),
         )
     return replace(recovery, expected_version=record.version if record is not None else None)
 

@@ -8,7 +8,6 @@ from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import CopyMethod
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import tail_export_command
@@ -28,7 +27,6 @@ from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor
 from services.recovery.core.steps.rebuild import (
     CompareCommand,
     ExportCommand,
-    FaultyCopy,
     InventoryResult,
     PrepareCommand,
 )
@@ -82,8 +80,8 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
             donor = _inventory(work, session)
     copy = _inventory(work, work.session)
     scope = work.session.servers().scope_argument(command.recovery.cluster_id)
-    if command.method is CopyMethod.CLONE and (reason := why_not_cloned(copy.engines, scope)):
-        return FaultyCopy(work.number, StepState.FAILED, error=reason)  # They were created during the clone.
+    if command.is_clone and (reason := why_not_cloned(copy.engines, scope)):
+        return work.failed(reason)  # They were created during the clone.
 
     faults, doubt = [with_parents(fault, work.session.referenced_tables) for fault in differences(copy, donor)], ""
     work.session.progress = f"reading the binary log of {command.successor}"
@@ -96,7 +94,7 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
     if faults:
         listing = listed([fault.text for fault in faults])
         error = f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}"
-        return FaultyCopy(work.number, StepState.FAILED, error=error)
+        return work.failed(error)
     volatile = volatile_tables(copy.engines)
     note = f"; MEMORY tables were not compared, and a restart empties them: {listed(volatile)}" if volatile else ""
     return work.done(f"it has the tables of {command.step.source}{note}")

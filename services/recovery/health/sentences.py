@@ -53,11 +53,6 @@ class Sentence(enum.Enum):
     )
     HOW_TO_OPEN = "`primacy server read-only {primary} off` opens the writes."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."
-    UNVERIFIED = (
-        "The loss of a restart of the primary is unknown, because a replica did not respond. {servers} may have other"
-        " writes than the primary under the same GTIDs."
-    )
-    HOW_TO_VERIFY = "After a comparison of the rows, `primacy acknowledge --same-data {server} --reason WHY` ends this."
     ACCEPTED = "A problem of {server} is accepted ({how})."
     ACCEPTED_WEAKNESS = "{evidence} ({how})."
     NO_FAILOVER = "There is no automatic failover ({how})."

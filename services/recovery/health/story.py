@@ -208,8 +208,7 @@ def _with_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: C
     on_primary = f" on {facts.name(facts.cluster.record.endpoint)}" if facts.cluster.record else ""
     accepted = {cause.accepted: _accepted(cause, facts) for cause in causes if cause.accepted}
     running = list(_running(facts))
-    reminders = [*_unverified(facts), *_lowered_durability(facts)]
-    why = [*problems[:1], *running, *waits, *problems[1:], *reminders, *accepted.values()]
+    why = [*problems[:1], *running, *waits, *problems[1:], *_lowered_durability(facts), *accepted.values()]
     if sentence is not Sentence.DATA_AT_RISK:  # "Would lose nothing" must not follow a loss.
         why += _outlook(health, facts)
     return _Present(pb.Story.WRITES_WORK, sentence(on_primary=on_primary), why, [*waits, *problems])
@@ -463,15 +462,6 @@ def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
     if facts.policy.mode is Mode.ACT and facts.cluster.drained:
         return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
     return _Problem([Sentence.NO_FAILOVER(how=cause.accepted)])
-
-
-def _unverified(facts: ClusterFacts) -> Iterator[_Problem]:
-    """Yield a reminder while members may differ since a restart of a primary. Their first reading may still end it."""
-    members = [member for member in facts.cluster.others if member.record.unverified and not member.record.forked]
-    if members:
-        statement = Sentence.UNVERIFIED(servers=names_text([facts.name(member.key) for member in members]))
-        remedies = [Sentence.HOW_TO_VERIFY(server=member.key) for member in members if not member.is_absent]
-        yield _Problem([statement, *remedies[:1]])
 
 
 def _lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:

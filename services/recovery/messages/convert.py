@@ -27,7 +27,6 @@ from services.recovery.core.cluster.record import (
     LONGEST_POSITION,
     Closure,
     ClusterRecord,
-    CopyMethod,
     Drain,
     EffectKind,
     MemberRecord,
@@ -324,7 +323,7 @@ _primary_from_proto = mapping(
     names=dict.fromkeys(journal_pb2.ClusterRecord.DESCRIPTOR.fields_by_name, ""),
     without=("published_alias", "host", "port", "subclusters", "writes_closed"),
 )[1]
-_OPAQUE: Final = ("failed_kind", "acknowledged", "errant", "stop_cause", "uncompared_copy")
+_OPAQUE: Final = ("failed_kind", "acknowledged", "errant", "stop_cause")
 """The fields of a member that consensus stores without knowing their types."""
 _member_to_proto, _member_from_proto = mapping(
     MemberRecord, cluster_pb2.ClusterMember, names=dict.fromkeys(_OPAQUE, ""), without=_OPAQUE
@@ -333,7 +332,6 @@ _effect_from_proto = mapping(ServerEffect, cluster_pb2.ServerEffect)[1]
 _effect_number = enum_mapping(EffectKind, cluster_pb2.ServerEffect.Kind.DESCRIPTOR)[0]
 _KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
 _STOP_CAUSES: Final = {"": None, **{cause.value: cause for cause in StopCause}}
-_COPY_METHODS: Final = {method.value: method for method in CopyMethod}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
 closure_to_proto, _closure_from_proto = mapping(Closure, cluster_pb2.Closure)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
@@ -428,7 +426,6 @@ def member_from_proto(message: cluster_pb2.ClusterMember) -> MemberRecord:
         message,
         failed_kind=_KINDS_BY_NAME.get(message.failed_kind),
         stop_cause=_STOP_CAUSES.get(message.stop_cause, StopCause.LASTING),
-        uncompared_copy=_COPY_METHODS.get(message.uncompared_copy),
         acknowledged=_acknowledged_from_proto(pb.Acknowledged.FromString(acknowledged)) if acknowledged else None,
         errant=_errant_from_proto(pb.ExtraTransactions.FromString(errant)) if errant else None,
     )
@@ -455,7 +452,6 @@ def promotion_to_proto(primary: ClusterRecord, record: JournalRecord | None) -> 
 def _public_member(member: MemberRecord) -> cluster_pb2.ClusterMember:
     message = _member_to_proto(member)
     message.stop_cause = member.stop_cause.value if member.stop_cause is not None else ""
-    message.uncompared_copy = member.uncompared_copy.value if member.uncompared_copy is not None else ""
     return message
 
 

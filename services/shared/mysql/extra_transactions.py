@@ -8,7 +8,7 @@ from typing import NoReturn
 
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, parse_gtid_set
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor, MariadbGtidState
+from services.shared.topology.server import Flavor
 
 _Origin = tuple[int, int]
 """The domain and the server ID of a MariaDB GTID."""
@@ -171,65 +171,25 @@ def written_as_replica(replica: Instance, primary: Instance) -> str:
     A primary that was made from a backup does not know every former writer. But it has replicated nothing beyond its
     replica position, so a later transaction that its binary log lacks never reached it.
     """
-    own = replica.mariadb_gtid_state
-    return "" if own is None else _never_received(own.binlog_state, replica.server_id, primary)
-
-
-def _never_received(gtids: str, server_id: int, primary: Instance) -> str:
-    if (upstream := primary.mariadb_gtid_state) is None:
+    own, upstream = replica.mariadb_gtid_state, primary.mariadb_gtid_state
+    if own is None or upstream is None:
         return ""
     logged = newest_by_server(upstream.binlog_state)
     replicated = {domain: last for (domain, _), last in newest_by_server(upstream.replica_position).items()}
     return ",".join(
         f"{domain}-{writer}-{last}"
-        for (domain, writer), last in newest_by_server(gtids).items()
-        if writer == server_id and last > max(logged.get((domain, writer), 0), replicated.get(domain, 0))
+        for (domain, writer), last in newest_by_server(own.binlog_state).items()
+        if writer == replica.server_id and last > max(logged.get((domain, writer), 0), replicated.get(domain, 0))
     )
 
 
-def passed_writes(before: Instance, state: MariadbGtidState | None) -> str:
-    """Return `Instance.passed_writes` for the reading after `before`, which shows this state."""
-    earlier = before.mariadb_gtid_state
-    if earlier is None or state is None or f"-{before.server_id}-" not in state.binlog_state:
-        return ""
-    if not before.channels or state == earlier:
-        return before.passed_writes
-    logged = newest_by_server(state.binlog_state)
-    replicated = newest_by_server(state.replica_position).items()
-    # A co-primary gets its own writes back, which passes none.
-    reached = {domain: last for (domain, writer), last in replicated if writer != before.server_id}
-    seen = (*newest_by_server(before.passed_writes).items(), *newest_by_server(earlier.binlog_state).items())
-    passed = {
-        domain: f"{domain}-{writer}-{number}"
-        for (domain, writer), number in seen
-        if writer == before.server_id and number < logged.get((domain, writer), 0) and number <= reached.get(domain, 0)
-    }
-    return ",".join(passed.values())
-
-
-def skipped_writes(server: Instance, successor: Instance, primary: Instance) -> str:
-    """Return what a MariaDB replica has written itself, and another server would skip if it were promoted.
-
-    A server resumes after its position. So it never receives a write that it lacks, and whose number it has passed.
-    Only the newest numbers are known. So a server may have passed one if there were earlier writes, or if it is
-    silent, and the writer itself has passed it.
-    """
-    if not (written := written_as_replica(successor, primary)):
-        return ""
-    known, earlier = _newest_known(server), _never_received(successor.passed_writes, successor.server_id, primary)
-    received = ",".join((server.executed_gtid_set, *(channel.received_gtid_set for channel in server.channels)))
-    if not server.reading.last_check_valid and successor.mariadb_gtid_state is not None:
-        received += f",{successor.mariadb_gtid_state.replica_position}"
-    reached = newest_by_server(received) if server.flavor is Flavor.MARIADB else {}
-    passed = newest_by_server(earlier)
-    return ",".join(
-        f"{domain}-{writer}-{last}"
-        for (domain, writer), last in (*passed.items(), *newest_by_server(written).items())
-        # A primary that was set back also lacks what was replicated, and a copy has no record of earlier writers.
-        if known.get((domain, writer), 0 if primary.setback is None else last) < last
-        if passed.get((domain, writer)) == last
-        or any(origin[0] == domain and origin[1] != writer and number >= last for origin, number in reached.items())
-    )
+def has_unreplicated_write(replica: Instance, primary: Instance) -> bool:
+    """Return whether a MariaDB replica has a write of its own that the primary lacks, also from before its term."""
+    state, own = replica.mariadb_gtid_state, f"-{replica.server_id}-"
+    if state is None or own not in state.binlog_state:
+        return False
+    writers = (writer for _, writer in newest_by_server(logged_alone(replica, [primary])))
+    return bool(written_as_replica(replica, primary)) or replica.server_id in writers
 
 
 def _newest_known(server: Instance) -> dict[_Origin, int]:

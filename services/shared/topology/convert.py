@@ -12,6 +12,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.runtime.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, Upstream
+from services.shared.topology.drift import Drift
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey, split_endpoint
 from services.shared.topology.reading_update import ReadingUpdate
@@ -36,6 +37,7 @@ convert_with(InstanceKey, key_to_proto, key_from_proto)
 
 flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)
 rule_to_proto, rule_from_proto = enum_mapping(PromotionRule, pb.PromotionRule.DESCRIPTOR, PromotionRule.NEUTRAL)
+drift_from_proto = mapping(Drift, pb.Drift)[1]
 role_to_proto, role_from_proto = enum_mapping(Role, pb.Role.DESCRIPTOR)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)
 channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.ReplicationChannel)

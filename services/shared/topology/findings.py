@@ -69,6 +69,7 @@ class FindingKind(enum.Enum):
     UPSTREAM_NOT_ACCEPTED = "UpstreamNotAccepted"
     NOT_PROTECTED = "NotProtected"
     ERRANT_TRANSACTIONS = "ErrantTransactions"
+    DATA_DRIFT = "DataDrift"
     UNACKNOWLEDGED_TRANSACTIONS = "UnacknowledgedTransactions"
     CAN_REJOIN = "CanRejoin"
     DETACHED = "Detached"

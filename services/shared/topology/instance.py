@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from msgspec import field
 
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.drift import Drift
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, Suspicion
 from services.shared.topology.role import Role
@@ -97,7 +98,6 @@ class Setback:
     of_replica: bool = False
     earlier_gtid_set: str = ""
     earlier_process: int = 0
-    unaffected: tuple[str, ...] = ()
 
     @property
     def earlier(self) -> Setback | None:
@@ -112,7 +112,7 @@ class Setback:
         if not self.earlier_gtid_set:
             return self
         lost = ",".join(filter(None, (self.earlier_gtid_set, self.gtid_set)))
-        return Setback(self.detect_time, lost, reused=True, process=self.process, unaffected=self.unaffected)
+        return Setback(self.detect_time, lost, reused=True, process=self.process)
 
 
 class Instance(Value, frozen=True):
@@ -183,11 +183,12 @@ class Instance(Value, frozen=True):
     process: int = 0
     upstreams: tuple[ReplicationChannel, ...] = ()
     """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
-    passed_writes: str = ""
     has_complete_log: bool = False
     state_before_writes: str | None = None
     role: Role | None = None
     """Its role in the record of its cluster; None = there is no record, or it is not a member. Set by discovery."""
+    drift: tuple[Drift, ...] = ()
+    """Its data drift in that record. Set by discovery."""
 
     @property
     def address(self) -> InstanceKey | None:

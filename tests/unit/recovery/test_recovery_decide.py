@@ -127,7 +127,7 @@ def roles(decision: Decision) -> dict[str, Role]:
 
 
 def test_cluster_in_order_is_settled() -> None:
-    assert decided(UP, A, B) == Decision({Row.REPLICA_CONFIRMED}, is_settled=True, notes=[], removed=[])
+    assert decided(UP, A, B) == Decision({Row.REPLICA_IS_READ}, is_settled=True, notes=[], removed=[])
 
 
 def test_restarted_member_that_cannot_be_compared_is_not_claimed() -> None:
@@ -135,68 +135,68 @@ def test_restarted_member_that_cannot_be_compared_is_not_claimed() -> None:
 
 
 PROCEDURES = {
-    "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
-    "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
-    "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.RETURNED, RecoveryKind.REJOIN, "a")),
+    "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")),
+    "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")),
+    "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.FORMER_PRIMARY_RETURNS, RecoveryKind.REJOIN, "a")),
     "deposed with only read_only, while the primary is down": (
-        (DEAD, replace(DETACHED, super_read_only=False), ORPHAN), Role.DEPOSED, (Row.UNFENCED, FENCE, "a"),
+        (DEAD, replace(DETACHED, super_read_only=False), ORPHAN), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_UNFENCED, FENCE, "a"),
     ),
     "deposed with only read_only, while the primary is read-only": (
-        (READ_ONLY, replace(DETACHED, super_read_only=False)), Role.DEPOSED, (Row.UNFENCED, FENCE, "a"),
+        (READ_ONLY, replace(DETACHED, super_read_only=False)), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_UNFENCED, FENCE, "a"),
     ),
     "deposed and fenced, while the primary is read-only": ((READ_ONLY, DETACHED), Role.DEPOSED, None),
-    "deposed, with more": ((UP, BRANCHED), Role.DEPOSED, (Row.NOT_COMPARED, FENCE, "a")),
-    "fenced, and writable again": ((UP, BY_HAND), Role.FENCED, (Row.FENCE_LIFTED, FENCE, "a")),
-    "half copied and writable": ((UP, BY_HAND), Role.COPYING, (Row.FENCE_LIFTED, FENCE, "a")),
+    "deposed, with more": ((UP, BRANCHED), Role.DEPOSED, (Row.FORMER_PRIMARY_CANNOT_REJOIN, FENCE, "a")),
+    "fenced, and writable again": ((UP, BY_HAND), Role.FENCED, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")),
+    "half copied and writable": ((UP, BY_HAND), Role.COPYING, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")),
     "half copied": ((UP, DETACHED), Role.COPYING, None),
     "replica starts writable": (
-        (UP, replace(A, read_only=False, **RESTARTED)), Role.REPLICA, (Row.STARTED_WRITABLE, FENCE, "a"),
+        (UP, replace(A, read_only=False, **RESTARTED)), Role.REPLICA, (Row.REPLICA_STARTS_WRITABLE, FENCE, "a"),
     ),
     "replica is made writable": ((UP, replace(A, read_only=False)), Role.REPLICA, None),
     "replica is detached on purpose": ((UP, DETACHED), Role.REPLICA, None),
     "primary restarts beside a claim": (
-        (replace(UP, **RESTARTED), BY_HAND), Role.CLAIMED, (Row.BESIDE_RIVAL, FENCE, "p"),
+        (replace(UP, **RESTARTED), BY_HAND), Role.CLAIMED, (Row.RESTART_IN_A_SPLIT_BRAIN, FENCE, "p"),
     ),
     "no node saw the promotion": (
-        (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.BESIDE_RIVAL, FENCE, "p"),
+        (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.RESTART_IN_A_SPLIT_BRAIN, FENCE, "p"),
     ),
-    "only replica is promoted": ((DEAD, BY_HAND), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
-    "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
+    "only replica is promoted": ((DEAD, BY_HAND), Role.REPLICA, (Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY, "p")),
+    "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY, "p")),
     "switchover by SQL without GTIDs": (
         (replace(READ_ONLY, **NO_GTIDS), replace(BY_HAND, **NO_GTIDS)), Role.REPLICA, None,
     ),
     "rival is not adopted": ((DEAD, BY_HAND), Role.RIVAL, None),
     "primary restarts writable beside a rival": (
-        (replace(UP, **RESTARTED), BRANCHED), Role.RIVAL, (Row.BESIDE_RIVAL, FENCE, "p"),
+        (replace(UP, **RESTARTED), BRANCHED), Role.RIVAL, (Row.RESTART_IN_A_SPLIT_BRAIN, FENCE, "p"),
     ),
     "primary restarts read-only beside a rival": ((replace(READ_ONLY, **RESTARTED), BRANCHED), Role.RIVAL, None),
     "only this node misses the primary": ((DEAD, BY_HAND, B), Role.REPLICA, None),
-    "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.OTHER_WRITER, FENCE, "p")),
+    "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.OTHER_WRITER_AT_ITS_ADDRESS, FENCE, "p")),
     "blank server is fenced": (
-        (replace(BLANK, read_only=True), A), Role.REPLICA, (Row.OTHER_SERVER, RecoveryKind.DEAD_PRIMARY, "p"),
+        (replace(BLANK, read_only=True), A), Role.REPLICA, (Row.REINSTALLED_PRIMARY, RecoveryKind.DEAD_PRIMARY, "p"),
     ),
     "primary has lost its tail": (
         (replace(READ_ONLY, **RESTARTED), replica("a", 101)), Role.REPLICA,
-        (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
+        (Row.PRIMARY_LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
     ),
     "primary uses lost GTIDs again": (
         (replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED), replica("a")), Role.REPLICA,
-        (Row.WRITES_WITHOUT_DATA, FENCE, "p"),
+        (Row.WRITABLE_AFTER_DATA_LOSS, FENCE, "p"),
     ),
     "replica was read after the primary": ((replace(UP, **RESTARTED), replica("a", 101, **ON)), Role.REPLICA, None),
     "primary restarts read-only": (
-        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"),
+        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, (Row.RESTARTED_PRIMARY, RecoveryKind.RESTARTED_PRIMARY, "p"),
     ),
     "its replica still follows a deposed server": (
         (replace(READ_ONLY, **RESTARTED), replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)),
-        Role.DEPOSED, (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"),
+        Role.DEPOSED, (Row.RESTARTED_PRIMARY, RecoveryKind.RESTARTED_PRIMARY, "p"),
     ),
     "primary is made read-only": ((READ_ONLY, A), Role.REPLICA, None),
-    "left behind": ((UP, DETACHED), Role.LEFT, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
+    "left behind": ((UP, DETACHED), Role.LEFT, (Row.LEFT_BEHIND, RecoveryKind.REJOIN, "a")),
     "left behind, without a writer": ((READ_ONLY, DETACHED), Role.LEFT, None),
     "follows a deposed server": (
         (UP, replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)), Role.DEPOSED,
-        (Row.REJOIN, RecoveryKind.REJOIN, "b"),
+        (Row.LEFT_BEHIND, RecoveryKind.REJOIN, "b"),
     ),
     "diverged": ((UP, replace(DETACHED, executed_gtid_set=AHEAD)), Role.DIVERGED, None),
     "has joined another cluster": (
@@ -247,7 +247,7 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     rival = replace(BY_HAND, executed_gtid_set=AHEAD)
     decision = decided(replace(UP, executed_gtid_set=gtids(102)), rival, replica("b", source=A.key, **ON))
     (wait,) = decision.waits
-    assert (wait.row, decision.procedure) == (Row.RIVAL, None)
+    assert (wait.row, decision.procedure) == (Row.SPLIT_BRAIN, None)
     assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
     assert wait.blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss` makes it the primary, and")
     assert "`primacy cluster split a:3306 --name NEW`" in wait.blocked.advice.text
@@ -265,7 +265,7 @@ def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:
 def test_set_back_primary_is_not_confirmed_while_no_replica_responds() -> None:
     set_back = replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
     decision = decided(set_back, replace(A, reading=UNREADABLE))
-    assert started(decision) == (Row.WRITES_WITHOUT_DATA, FENCE, "p")
+    assert started(decision) == (Row.WRITABLE_AFTER_DATA_LOSS, FENCE, "p")
     assert [(note.endpoint, note.process, note.forked) for note in decision.notes] == [(P, PROCESS, True)]
 
 
@@ -360,7 +360,7 @@ def test_second_loss_does_not_revive_a_settled_setback(confirmed: int, is_marked
 
 def test_rival_stops_a_failover() -> None:
     decision = decided(DEAD, BRANCHED, ORPHAN, findings=(FINDING,))
-    assert (decision.procedure, [wait.row for wait in decision.waits]) == (None, [Row.CONTESTED])
+    assert (decision.procedure, [wait.row for wait in decision.waits]) == (None, [Row.SPLIT_BRAIN_IN_AN_OUTAGE])
     assert decision.waits[0].blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss`")
     assert decided(UP, BRANCHED, B).waits[0].blocked.advice.text.startswith("`primacy server rebuild a:3306`")
 
@@ -376,7 +376,7 @@ def test_reading_of_the_primary_from_before_a_claim_makes_no_rival() -> None:
 @pytest.mark.parametrize(
     ("running", "rows"),
     [
-        (Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, successor=P), [Row.RIVAL]),
+        (Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, successor=P), [Row.SPLIT_BRAIN]),
         (Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, successor=A.key), []),
     ],
     ids=["beside a rebuild", "its own promotion"],
@@ -404,15 +404,15 @@ def test_failure_ends_with_the_next_good_reading(read_after_s: int, is_replaced:
 
 CLOSED = {
     "read-only": ((READ_ONLY, A), Role.REPLICA, None),
-    "writable": ((UP, A), Role.REPLICA, (Row.WRITES_CLOSED, FENCE, "p")),
-    "restarts writable": ((replace(UP, **RESTARTED), A), Role.REPLICA, (Row.WRITES_CLOSED, FENCE, "p")),
+    "writable": ((UP, A), Role.REPLICA, (Row.WRITES_ARE_CLOSED, FENCE, "p")),
+    "restarts writable": ((replace(UP, **RESTARTED), A), Role.REPLICA, (Row.WRITES_ARE_CLOSED, FENCE, "p")),
     "restarts read-only": ((replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, None),
     "has lost its tail": (
         (replace(READ_ONLY, **RESTARTED), replica("a", 101)), Role.REPLICA,
-        (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
+        (Row.PRIMARY_LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
     ),
-    "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
-    "replica is left behind": ((READ_ONLY, DETACHED), Role.LEFT, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
+    "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY, "p")),
+    "replica is left behind": ((READ_ONLY, DETACHED), Role.LEFT, (Row.LEFT_BEHIND, RecoveryKind.REJOIN, "a")),
 }  # fmt: skip
 
 
@@ -443,9 +443,9 @@ def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> N
     record = replace(record, members=tuple(replace(member, position=gtids(100)) for member in record.members))
     emptied = replace(READ_ONLY, executed_gtid_set="", **RESTARTED)
     decision = decided(emptied, replace(A, reading=UNREADABLE), record=record)
-    assert (decision.procedure, decision.waits[0].row) == (None, Row.SILENT_REPLICA)
+    assert (decision.procedure, decision.waits[0].row) == (None, Row.REPLICA_MAY_HAVE_MORE)
     writable = decided(replace(emptied, read_only=False), replace(A, reading=UNREADABLE), record=record)
-    assert (started(writable), writable.notes) == ((Row.WRITES_WITHOUT_DATA, FENCE, "p"), [])
+    assert (started(writable), writable.notes) == ((Row.WRITABLE_AFTER_DATA_LOSS, FENCE, "p"), [])
 
 
 @pytest.mark.parametrize(
@@ -458,7 +458,7 @@ def test_primary_without_its_tail_waits_for_one_silent_replica_as_a_failover_wou
     setback = Setback(utc_now() - timedelta(seconds=age_s), f"{uuid(1)}:101")
     set_back = replace(READ_ONLY, setback=setback, **RESTARTED)
     decision = decided(set_back, replace(A, reading=UNREADABLE), B, loss_rule=loss_rule)
-    assert (Row.SILENT_REPLICA in decision.rows, Row.SILENT_AT_SETBACK in decision.rows) == (waits, not waits)
+    assert (Row.REPLICA_MAY_HAVE_MORE in decision.rows, Row.MISSED_A_DATA_LOSS in decision.rows) == (waits, not waits)
 
 
 @pytest.mark.parametrize(
@@ -476,7 +476,10 @@ def test_unsynced_primary_waits_for_a_silent_replica_after_any_restart_if_the_lo
 ) -> None:
     restarted = replace(READ_ONLY, settings=ServerSettings(sync_binlog=sync_binlog, flush_log_at_commit=1), **RESTARTED)
     writable, silent = replace(restarted, read_only=False, super_read_only=False), replace(A, reading=UNREADABLE)
-    reopening, fence = (Row.REOPEN, RecoveryKind.RESTARTED_PRIMARY, "p"), (Row.WRITES_WITHOUT_DATA, FENCE, "p")
+    reopening, fence = (
+        (Row.RESTARTED_PRIMARY, RecoveryKind.RESTARTED_PRIMARY, "p"),
+        (Row.WRITABLE_AFTER_DATA_LOSS, FENCE, "p"),
+    )
     decision = decided(restarted, silent, B, loss_rule=loss_rule)
     assert [note.unverified for note in decision.notes] == [True] * (sync_binlog != 1 and not waits)
     if decision.notes:
@@ -484,7 +487,7 @@ def test_unsynced_primary_waits_for_a_silent_replica_after_any_restart_if_the_lo
         members = tuple(decision.notes[0] if member.endpoint == A.key else member for member in record.members)
         decision = decided(restarted, silent, B, loss_rule=loss_rule, record=replace(record, members=members))
     assert started(decision) == (None if waits else reopening)
-    assert [wait.row for wait in decision.waits] == ([Row.SILENT_REPLICA] if waits else [])
+    assert [wait.row for wait in decision.waits] == ([Row.REPLICA_MAY_HAVE_MORE] if waits else [])
     assert started(decided(writable, silent, B, loss_rule=loss_rule)) == (fence if waits else None)
     assert started(decided(restarted, A, B, loss_rule=loss_rule)) == reopening
 
@@ -575,14 +578,14 @@ def test_promotion_of_an_unverified_member_makes_the_others_unverified() -> None
 
 def test_unverified_member_with_more_replaces_a_primary_that_has_not_continued() -> None:
     decision = decided(replace(READ_ONLY, **RESTARTED), replica("a", 101), record=recorded(a=UNVERIFIED))
-    assert started(decision) == (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p")
+    assert started(decision) == (Row.PRIMARY_LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p")
 
 
 def test_rebuild_needs_the_policy() -> None:
     servers = UP, replace(DETACHED, executed_gtid_set=AHEAD)
     assert "`primacy server rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.advice.text
     allowed = decided(*servers, role=Role.DIVERGED, rebuild_automatically=True)
-    assert started(allowed) == (Row.REBUILD, RecoveryKind.REBUILD, "a")
+    assert started(allowed) == (Row.AUTOMATIC_REBUILD, RecoveryKind.REBUILD, "a")
 
 
 def test_pause_holds_back_even_a_fence() -> None:
@@ -593,7 +596,10 @@ def test_pause_holds_back_even_a_fence() -> None:
 
 def test_fence_of_a_blank_primary_does_not_wait_for_anti_flapping() -> None:
     failover = Recovery("f", RecoveryKind.DEAD_PRIMARY, CLUSTER, key("z"), state=RecoveryState.SUCCEEDED, successor=P)
-    for blank, expected in ((BLANK, (Row.OTHER_WRITER, FENCE, "p")), (replace(BLANK, read_only=True), None)):
+    for blank, expected in (
+        (BLANK, (Row.OTHER_WRITER_AT_ITS_ADDRESS, FENCE, "p")),
+        (replace(BLANK, read_only=True), None),
+    ):
         node = node_with(blank, A, record=record_of(UP, A))
         node.node_state.change_records([JournalRecord(failover, False, 7, 1, close_time=utc_now())], first=True)
         assert started(node.app.decisions.decision_for(CLUSTER)) == expected
@@ -606,7 +612,7 @@ def test_failure_counts_only_if_it_was_seen_after_the_downtime() -> None:
     node.node_state.change_registry(Registry(), complete=True)
     assert node.app.decisions.decision_for(CLUSTER).procedure is None
     node.probe()
-    assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.FAILED, RecoveryKind.DEAD_PRIMARY, "p")
+    assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.DEAD_PRIMARY, RecoveryKind.DEAD_PRIMARY, "p")
 
 
 def test_reading_from_before_a_promotion_does_not_count() -> None:
@@ -614,13 +620,13 @@ def test_reading_from_before_a_promotion_does_not_count() -> None:
     node.publish(replace(record_of(BY_HAND, deposed=UP), epoch=10))
     assert node.app.decisions.decision_for(CLUSTER).procedure is None
     node.probe()
-    assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.DEPOSED, FENCE, "p")
+    assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "p")
 
 
 def test_primary_that_was_never_read_is_deposed_by_its_address() -> None:
     record = record_of(UP)
     record = replace(record, members=(*record.members, MemberRecord(unread_identity(A.key), A.key, Role.DEPOSED)))
-    assert started(decided(UP, BY_HAND, record=record)) == (Row.DEPOSED, FENCE, "a")
+    assert started(decided(UP, BY_HAND, record=record)) == (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")
 
 
 WRITABLE_PAIR = (
@@ -639,7 +645,7 @@ def test_writable_co_primary_is_an_alarm_unless_it_is_declared() -> None:
 
 def test_only_a_declared_co_primary_may_return_writable() -> None:
     pair = replace(UP, channels=replica("x", source=A.key, **ON).channels, co_primary=True), replace(A, read_only=False)
-    assert started(decided(*pair, role=Role.DEPOSED)) == (Row.DEPOSED, FENCE, "a")
+    assert started(decided(*pair, role=Role.DEPOSED)) == (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")
     declared = decided(*pair, record=replace(record_of(UP, deposed=A), partner=A.server_uuid))
     assert (declared.procedure, roles(declared)) == (None, {"a": Role.REPLICA})
 
@@ -714,22 +720,22 @@ WAS_STRICT: dict[str, Any] = {
 }
 WITHOUT_WAIT = replace(UP, semi_sync=replace(SEMI_SYNC, source_enabled=False, source_status=False), **RESTARTED)
 BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, object]] = {
-    "strict primary starts without semi-sync": ((WITHOUT_WAIT, A), WAS_STRICT, Row.STARTED_WITHOUT_WAIT, FENCE),
+    "strict primary starts without semi-sync": ((WITHOUT_WAIT, A), WAS_STRICT, Row.RESTART_WITHOUT_SEMI_SYNC, FENCE),
     "strict primary starts with a fallback": (
         (replace(UP, semi_sync=replace(SEMI_SYNC, timeout=timedelta(seconds=10)), **RESTARTED), A), WAS_STRICT,
-        Row.STARTED_WITHOUT_WAIT, FENCE,
+        Row.RESTART_WITHOUT_SEMI_SYNC, FENCE,
     ),
     "strict primary starts with its wait": (
         (replace(UP, semi_sync=replace(SEMI_SYNC, timeout=FOREVER), **RESTARTED), A), WAS_STRICT,
-        Row.RESTART_CONFIRMED, {"p": Role.PRIMARY},
+        Row.RESTART_IS_ACCEPTED, {"p": Role.PRIMARY},
     ),
     "strict primary starts without semi-sync, and would not be reopened": (
-        (WITHOUT_WAIT, A), {**WAS_STRICT, "reopen_restarted_primary": False}, Row.RESTART_CONFIRMED,
+        (WITHOUT_WAIT, A), {**WAS_STRICT, "reopen_restarted_primary": False}, Row.RESTART_IS_ACCEPTED,
         {"p": Role.PRIMARY},
     ),
     "its rewind is not checked, and it is attached by hand": (
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
-        {"record": recorded(Role.FENCED, a={"rewound": "0-99-101"})}, Row.NOT_ROLLED_BACK, {"a": Role.DIVERGED},
+        {"record": recorded(Role.FENCED, a={"rewound": "0-99-101"})}, Row.SEVERE_DRIFT, {"a": Role.DIVERGED},
     ),
     "the same, before its fence, in a cluster that is only watched": (
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
@@ -740,31 +746,31 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "the same, but the cluster is only watched": ((UP, CRASHED), {**STARTING, "mode": Mode.OBSERVE}, Row.REWIND, {}),
     "member of a group is writable": (
         (in_group(UP, GroupMemberRole.PRIMARY), in_group(BY_HAND, GroupMemberRole.PRIMARY)), {"role": Role.DEPOSED},
-        Row.WRITER_BY_DESIGN, {"a": Role.REPLICA},
+        Row.INTENDED_WRITER, {"a": Role.REPLICA},
     ),
     "another tool has attached it": (
-        (UP, A), {"role": Role.DEPOSED, "mode": Mode.OBSERVE}, Row.ATTACHED_BY_OTHERS, {"a": Role.REPLICA},
+        (UP, A), {"role": Role.DEPOSED, "mode": Mode.OBSERVE}, Row.ATTACHED_BY_ANOTHER_TOOL, {"a": Role.REPLICA},
     ),
     "it would skip transactions": (
         (REORDERED, replace(PREDECESSOR, channels=())), {"record": recorded(Role.FENCED, a={"position": "0-7-100"})},
-        Row.OUT_OF_ORDER, {"a": Role.DIVERGED},
+        Row.LOG_OUT_OF_ORDER, {"a": Role.DIVERGED},
     ),
     "the same, but it replicates already": (
         (REORDERED, PREDECESSOR), {"record": recorded(Role.LEFT, a={"position": "0-7-100"})},
-        Row.FOLLOWS, {"a": Role.REPLICA},
+        Row.REPLICATES_AGAIN, {"a": Role.REPLICA},
     ),
     "its applier fails after a rejoin": (
         (UP, replica("a", sql_state=ThreadState.OFF, sql_errno=1062)),
-        {"record": recorded(Role.LEFT, a={"failures": 1})}, Row.CANNOT_APPLY, {"a": Role.DIVERGED},
+        {"record": recorded(Role.LEFT, a={"failures": 1})}, Row.REJOIN_HAS_FAILED, {"a": Role.DIVERGED},
     ),
-    "never confirmed": ((UP, A), {"record": recorded(p={"process": 0})}, Row.FIRST_CONFIRMED, {"p": Role.PRIMARY}),
+    "never confirmed": ((UP, A), {"record": recorded(p={"process": 0})}, Row.PRIMARY_IS_READ, {"p": Role.PRIMARY}),
     "its binary log was reset": (
         (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), A),
-        {"record": recorded(p={"position": gtids(101)})}, Row.RECORD_OUTDATED, {"p": Role.PRIMARY},
+        {"record": recorded(p={"position": gtids(101)})}, Row.BINARY_LOG_WAS_RESET, {"p": Role.PRIMARY},
     ),
     "a fence may still arrive": ((UP, A), {"record": OWED}, Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY),
     "the same, in a cluster that is only watched": (
-        (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.DEBT_CANCELLED, {"p": Role.PRIMARY},
+        (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.ROLLBACK_IS_NEEDLESS, {"p": Role.PRIMARY},
     ),
     "a former primary that an operator had made writable restarts writable": (
         (UP, replace(A, read_only=False, super_read_only=False, **RESTARTED)),
@@ -772,76 +778,76 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         Row.WRITABLE_AGAIN, FENCE,
     ),
     "privileged clients write to a former primary": (
-        (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.FENCE_BYPASSED, FENCE,
+        (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.READ_ONLY_IS_BYPASSED, FENCE,
     ),
     "the same, after it has lost its channel": (
         (UP, replace(BRANCHED, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.RIVAL_BYPASSED, FENCE,
     ),
     "a former primary refuses its replica": (
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": SWITCHED},
-        Row.UNSERVED, RecoveryKind.REJOIN,
+        Row.SOURCE_LACKS_LOGS, RecoveryKind.REJOIN,
     ),
     "an intermediate refuses its replica": (
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": record_of(UP, A, B)},
-        Row.UNSERVED_BY_REPLICA, RecoveryKind.REJOIN,
+        Row.SOURCE_LACKS_LOGS, RecoveryKind.REJOIN,
     ),
     "a replica restarts without its channel": (
         (UP, replace(DETACHED, **RESTARTED)), {}, Row.CHANNEL_LOST, RecoveryKind.REJOIN,
     ),
     "the same, after an operator has removed it": (
         (UP, replace(DETACHED, **RESTARTED)), {"record": recorded(a={"stop_cause": StopCause.LASTING})},
-        Row.REPLICA_CONFIRMED, {"a": Role.REPLICA},
+        Row.REPLICA_IS_READ, {"a": Role.REPLICA},
     ),
     "the same, without transactions that it had": (
         (UP, replace(DETACHED, setback=Setback(NOW, f"{uuid(1)}:101", of_replica=True), **RESTARTED)), {},
-        Row.REPLICA_CONFIRMED, {"a": Role.REPLICA},
+        Row.REPLICA_IS_READ, {"a": Role.REPLICA},
     ),
     "the primary restarts as a replica in another cluster": (
         (replace(READ_ONLY, channels=replica("p", source=key("q"), **ON).channels, cluster_id="other", **RESTARTED), A),
-        {}, Row.FOREIGN_SOURCE, {},
+        {}, Row.RESTORED_INTO_ANOTHER_CLUSTER, {},
     ),
     "commits wait for the replica of a former primary": (
         (WAITING, replace(A, reading=UNREADABLE), replace(FOLLOWER, semi_sync=ACKER)),
         {"record": SWITCHED, "durability": Durability.STRICT}, Row.AWAITED, RecoveryKind.REJOIN,
     ),
-    "only a deposed server is left": ((DEAD, DETACHED), {"role": Role.DEPOSED}, Row.NO_REPLICA, {}),
+    "only a deposed server is left": ((DEAD, DETACHED), {"role": Role.DEPOSED}, Row.NO_REPLICA_LEFT, {}),
     "primary has lost what a silent replica may have": (
         (replace(READ_ONLY, **RESTARTED), replace(A, reading=UNREADABLE)),
-        {"record": recorded(p={"position": gtids(101)})}, Row.SILENT_REPLICA, {},
+        {"record": recorded(p={"position": gtids(101)})}, Row.REPLICA_MAY_HAVE_MORE, {},
     ),
-    "primary is dead": ((DEAD, replica("a")), {"findings": (FINDING,)}, Row.FAILED, RecoveryKind.DEAD_PRIMARY),
-    "a rollback has failed": ((DEMOTED, A), {"record": OWED}, Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY),
+    "primary is dead": ((DEAD, replica("a")), {"findings": (FINDING,)}, Row.DEAD_PRIMARY, RecoveryKind.DEAD_PRIMARY),
+    "a rollback has failed": ((DEMOTED, A), {"record": OWED}, Row.UNFINISHED_ROLLBACK, RecoveryKind.READ_ONLY_PRIMARY),
     "the same, beside a silent candidate": (
         (DEMOTED, replace(A, reading=UNREADABLE)), {"record": recorded(Role.CLAIMED, p={"owes_writes": True})},
-        Row.CONTESTED, {},
+        Row.SPLIT_BRAIN_IN_AN_OUTAGE, {},
     ),
     "the same, beside a writable candidate that still has its channel": (
         (DEMOTED, replace(A, read_only=False, super_read_only=False)),
-        {"record": recorded(Role.CLAIMED, p={"owes_writes": True})}, Row.ADOPT, RecoveryKind.DEAD_PRIMARY,
+        {"record": recorded(Role.CLAIMED, p={"owes_writes": True})}, Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY,
     ),
     "a promotion in doubt takes effect": (
-        (READ_ONLY, BY_HAND), {"record": IN_DOUBT}, Row.ADOPT, RecoveryKind.DEAD_PRIMARY,
+        (READ_ONLY, BY_HAND), {"record": IN_DOUBT}, Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY,
     ),
     "the same, after further writes": ((WRITTEN_TO, BY_HAND), {"record": IN_DOUBT}, Row.PROMOTION_UNDONE, FENCE),
     "the same, after a writable start": (
         (READ_ONLY, replace(BY_HAND, **RESTARTED)), {"record": IN_DOUBT}, Row.PROMOTION_RESTARTED, FENCE,
     ),
     "the same, once it is undone": (
-        (WRITTEN_TO, DETACHED), {"record": IN_DOUBT}, Row.CLAIM_ENDED, RecoveryKind.RESTARTED_PRIMARY,
+        (WRITTEN_TO, DETACHED), {"record": IN_DOUBT}, Row.SPLIT_BRAIN_HAS_ENDED, RecoveryKind.RESTARTED_PRIMARY,
     ),
     "the same, if it has taken writes": (
-        (WRITTEN_TO, BRANCHED), {"record": IN_DOUBT}, Row.CONTESTED, {"a": Role.RIVAL},
+        (WRITTEN_TO, BRANCHED), {"record": IN_DOUBT}, Row.SPLIT_BRAIN_IN_AN_OUTAGE, {"a": Role.RIVAL},
     ),
     "a fence has begun after its rollback": (
         (replace(UP, settings=ServerSettings(offline_mode=True)), A), {"record": OWED},
-        Row.WRITES_OWED, RecoveryKind.READ_ONLY_PRIMARY,
+        Row.UNFINISHED_ROLLBACK, RecoveryKind.READ_ONLY_PRIMARY,
     ),
-    "a co-primary is made writable": (WRITABLE_PAIR, {}, Row.UNDECLARED_WRITER, {"a": Role.REPLICA}),
-    "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.REPORTED, {}),
-    "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.CANNOT_REJOIN, RecoveryKind.REBUILD),
-    "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.REBUILD, RecoveryKind.REBUILD),
+    "a co-primary is made writable": (WRITABLE_PAIR, {}, Row.WRITABLE_CO_PRIMARY, {"a": Role.REPLICA}),
+    "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.OTHER_FINDING, {}),
+    "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.REJOIN_IS_REFUSED, RecoveryKind.REBUILD),
+    "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.AUTOMATIC_REBUILD, RecoveryKind.REBUILD),
     "diverged by what no client saw": (
-        (UP, BRANCHED), {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.UNACKNOWLEDGED, RecoveryKind.REBUILD,
+        (UP, BRANCHED), {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
     ),
     "the same, by default": ((UP, BRANCHED), {"record": UNSEEN}, Row.NEEDS_REBUILD, {}),
     "the same, with a later write": (
@@ -851,8 +857,8 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "diverged without a proof": (
         (UP, BRANCHED), {"role": Role.DIVERGED, "rebuild_unacknowledged": True}, Row.NEEDS_REBUILD, {},
     ),
-    "its applier has timed out": ((UP, TIMED_OUT), {}, Row.STOPPED, RecoveryKind.STOPPED_REPLICA),
-    "its source is back": ((JUST_STARTED, PAUSING), {}, Row.MISSED_RETURN, RecoveryKind.STOPPED_REPLICA),
+    "its applier has timed out": ((UP, TIMED_OUT), {}, Row.STOPPED_REPLICA, RecoveryKind.STOPPED_REPLICA),
+    "its source is back": ((JUST_STARTED, PAUSING), {}, Row.SOURCE_IS_BACK, RecoveryKind.STOPPED_REPLICA),
     "forked, and attached": (
         (UP, A), {"record": recorded(Role.DIVERGED, a={"forked": True}), **COPIES}, Row.NEEDS_BACKUP, {},
     ),
@@ -869,7 +875,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "silent while the primary returns without its tail": (
         (replace(READ_ONLY, setback=Setback(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
-        {}, Row.SILENT_AT_SETBACK, {"a": Role.DIVERGED},
+        {}, Row.MISSED_A_DATA_LOSS, {"a": Role.DIVERGED},
     ),
     "marked, and has reconnected without what the primary has lost": (
         (SPARING, A), {"record": recorded(Role.DIVERGED, a=SUSPECTED)}, Row.FORK_REFUTED, {"a": Role.FENCED},
@@ -882,7 +888,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "primary has lost what a silent replica that has skipped a write may have": (
         (replace(READ_ONLY, **RESTARTED), replace(A, reading=UNREADABLE)),
         {"record": recorded(Role.DIVERGED, p={"position": gtids(101)}, a={"skipped": "0-1-32"})},
-        Row.SILENT_REPLICA, {},
+        Row.REPLICA_MAY_HAVE_MORE, {},
     ),
     "primary has skipped a write": (
         (UP, A), {"record": recorded(p={"skipped": "0-1-32"}), **COPIES},
@@ -897,7 +903,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "silent while a primary that does not flush restarts": (
         (replace(UP, settings=UNFLUSHED, **RESTARTED), replace(A, reading=UNREADABLE)), {},
-        Row.SILENT_AT_RESTART, {"p": Role.PRIMARY, "a": Role.REPLICA},
+        Row.MISSED_A_RESTART, {"p": Role.PRIMARY, "a": Role.REPLICA},
     ),
     "the same, and returns with more": (
         (UP, replica("a", 101)), {"record": recorded(a=UNVERIFIED)}, Row.RETURN_COMPARED, {"a": Role.DIVERGED},
@@ -927,7 +933,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, settings=UNFLUSHED, **RESTARTED), DETACHED), {"record": recorded(Role.COPYING, a=COPIED)},
         Row.COPY_OUTDATED, {"p": Role.PRIMARY, "a": Role.COPYING},
     ),
-    "durability differs": ((UP, A), {"durability_differs": True}, Row.DRIFT, RecoveryKind.RECONCILE),
+    "durability differs": ((UP, A), {"durability_differs": True}, Row.RECONCILIATION, RecoveryKind.RECONCILE),
 }  # fmt: skip
 
 
@@ -1076,7 +1082,7 @@ def test_every_row_is_matched_by_a_case() -> None:
 def test_every_row_names_one_rule_in_the_order_of_the_tables() -> None:
     rules: list[decide.Rule[Any]] = [*decide.PUBLICATIONS, *decide.NOTES]
     rules += [*decide.WRITERS, *decide.OF_PRIMARY, *decide.REPAIRS]
-    assert [*(rule.row for rule in rules), Row.DRIFT] == list(Row)  # Reconciliations follow the tables.
+    assert [*(rule.row for rule in rules), Row.RECONCILIATION] == list(Row)  # Reconciliations follow the tables.
 
 
 def failed(kind: RecoveryKind, times: int, **facts: Any) -> MemberRecord:
@@ -1156,7 +1162,7 @@ def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> 
     assert decided(UP, DETACHED, record=record).waits[0].blocked.blocker is BlockerKind.LAST_ATTEMPT_FAILED
     assert decided(UP, A, record=record).notes[0].next_try_time is None
     fenced = replace(record, members=(record.members[0], replace(record.members[1], role=Role.FENCED)))
-    assert started(decided(UP, BY_HAND, record=fenced)) == (Row.FENCE_LIFTED, FENCE, "a")
+    assert started(decided(UP, BY_HAND, record=fenced)) == (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")
 
 
 @pytest.mark.parametrize(
@@ -1167,4 +1173,4 @@ def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> 
     ],
 )
 def test_replica_keeps_its_pause_unless_it_would_long_miss_a_restarted_source(source: dict[str, Any]) -> None:
-    assert Row.MISSED_RETURN not in decided(replace(JUST_STARTED, **source), PAUSING).rows
+    assert Row.SOURCE_IS_BACK not in decided(replace(JUST_STARTED, **source), PAUSING).rows

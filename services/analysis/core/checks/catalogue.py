@@ -58,6 +58,9 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.ERRANT_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.CONSISTENT, check=losses.errant_transactions, judge=servers.errant_unknown
     ).breaks("it is not promoted, and may be unable to replicate from another"),
+    _N.DATA_DRIFT: replace(_WARNING, contradicts=Claim.CONSISTENT, check=losses.data_drift).breaks(
+        "it is promoted last, and its rows then become those of the cluster"
+    ),
     _N.UNACKNOWLEDGED_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.REPLICATING, check=losses.unacknowledged_transactions
     ).breaks("it is not promoted, and acknowledges no commit"),

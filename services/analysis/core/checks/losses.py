@@ -18,6 +18,7 @@ from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, is_within, newest_by_server, written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, difference
+from services.shared.topology.drift import drift_text, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -223,7 +224,16 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", advice)
         elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_setback(instance, view):
             text = "it has diverged, so it may have other rows than the primary, whatever its GTIDs are"
-            yield Seen(instance.key, text)
+            yield Seen(instance.key, drift_text(instance.drift) or text)
+
+
+def data_drift(view: ClusterView) -> Iterator[Seen]:
+    """Yield each responding replica with drift, unless its errant transactions are reported."""
+    replicas = (server for server in view.in_order() if server.drift and server.role is Role.REPLICA)
+    for replica in replicas:
+        reported = (seen.instance for check in (lost_transactions, errant_transactions) for seen in check(view))
+        if handling_of(replica.drift).is_alarm and not replica.reading.has_failed and replica.key not in reported:
+            yield Seen(replica.key, drift_text(replica.drift))
 
 
 def _is_explained_by_setback(server: Instance, view: ClusterView) -> bool:

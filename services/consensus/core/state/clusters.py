@@ -111,13 +111,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
 
     def restored(self) -> ClusterRecord:
         """Return what remains of the record in an outdated copy of the state."""
-        members = tuple(
-            replace(member, uncompared_copy="")  # Another copy may have begun since.
-            if member.role in _KEPT_BY_RESTORE
-            else ClusterMember(member.server_uuid, member.endpoint, Role.LEFT, subcluster=member.subcluster)
-            for member in self.members
-            if member.role in _KEPT_BY_RESTORE or member.subcluster  # No reading shows that a server is a standby.
-        )
+        members = tuple(filter(None, map(_restored, self.members)))
         return replace(self, members=members, drain=None, closure=None)  # An outdated closure would stop applications.
 
 
@@ -236,7 +230,9 @@ class ClusterRecords:
             members = {uuid: _after_publication(member) for uuid, member in members.items()}
             if primary.server_uuid:
                 known = members.get(primary.server_uuid, primary)
-                members[primary.server_uuid] = replace(primary, position=known.position, subcluster=known.subcluster)
+                members[primary.server_uuid] = replace(
+                    primary, position=known.position, subcluster=known.subcluster, drift=known.drift
+                )
             if record.partner == primary.server_uuid:
                 record = replace(record, partner=record.primary_uuid)
         record = self._with_notes(replace(record, members=tuple(members.values()), merged_into=""), notes)
@@ -251,7 +247,7 @@ class ClusterRecords:
         """Return a record with notes, which neither give nor take the role `PRIMARY`, also in another cluster."""
         members, primary_uuid = {member.server_uuid: member for member in record.members}, record.primary_uuid
         for given in notes:
-            note = _with_lasting_facts(given, members.get(given.server_uuid, given))
+            note = replace(given, subcluster=given.subcluster or members.get(given.server_uuid, given).subcluster)
             if note.server_uuid == primary_uuid != "":
                 members[primary_uuid] = replace(note, role=Role.PRIMARY, endpoint=members[primary_uuid].endpoint)
             elif note.role is not Role.PRIMARY and self._may_note(record.cluster_id, note.server_uuid):
@@ -293,23 +289,25 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
 def _after_publication(member: ClusterMember) -> ClusterMember:
     position = "" if member.role is Role.PRIMARY else member.position  # It is from the start of its epoch.
     role = _AFTER_PUBLICATION.get(member.role, member.role)
-    return replace(
-        _without_back_off(member), role=role, position=position, owes_writes=False, claimed_by_recovery=False
-    )
+    return replace(_without_back_off(member), role=role, position=position, owes_writes=False)
 
 
-def _with_lasting_facts(note: ClusterMember, stored: ClusterMember) -> ClusterMember:
-    """Return a note with what it does not replace: the subcluster, and the origin of a claim that continues."""
-    by_recovery = note.role is Role.CLAIMED and (note.claimed_by_recovery or stored.claimed_by_recovery)
-    return replace(note, subcluster=note.subcluster or stored.subcluster, claimed_by_recovery=by_recovery)
+def _restored(member: ClusterMember) -> ClusterMember | None:
+    """Return what no reading can show of a member: a role that forbids writes, its standby and its drift."""
+    if member.role in _KEPT_BY_RESTORE:
+        return member
+    if not (member.subcluster or member.drift):
+        return None
+    role = Role.LEFT if member.subcluster else Role.REPLICA
+    return ClusterMember(member.server_uuid, member.endpoint, role, subcluster=member.subcluster, drift=member.drift)
 
 
 def _without_outdated_fence(member: ClusterMember) -> ClusterMember:
     """What is known of a former primary's fence and transactions does not describe it in a later role."""
-    has_facts = member.acknowledged or member.errant or member.rewound or member.fenced_process
+    has_facts = member.acknowledged or member.errant or member.rewind_id
     if not has_facts or member.role not in (Role.PRIMARY, Role.REPLICA):
         return member
-    return replace(member, acknowledged=b"", errant=b"", rewound="", rewind_id="", fenced_process=0)
+    return replace(member, acknowledged=b"", errant=b"", rewind_id="")
 
 
 def _without_back_off(member: ClusterMember) -> ClusterMember:

@@ -199,6 +199,13 @@ class Role(IntEnum):
     RIVAL = 9
 
 
+class Drift(Struct, frozen=True, array_like=True):
+    """One cause of the data drift of a member; fields as in `topology.proto`."""
+
+    cause: int
+    gtid_set: str | None = None
+
+
 class ClusterMember(Struct, frozen=True, array_like=True):
     """A server in the record of a cluster, or a note that replaces it; fields as in `cluster.proto`."""
 
@@ -214,21 +221,11 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     errant: bytes = b""
     subcluster: str = ""
     owes_writes: bool = False
-    forked: bool = False
+    drift: tuple[Drift, ...] = ()
     stop_cause: str = ""
-    forked_by: int = 0
     last_process: int = 0
-    skipped: str = ""
-    rewound: str = ""
     rewind_id: str = ""
-    claimed_by_recovery: bool = False
     has_privileged_clients: bool = False
-    filtered: bool = False
-    filtered_until: str = ""
-    unverified: bool = False
-    unverified_after: str = ""
-    fenced_process: int = 0
-    uncompared_copy: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -207,7 +207,7 @@ const KINDS = {
   switchover: 'Switchover',
   rejoin: 'Rejoin',
   rebuild: 'Rebuild',
-  former_primary: 'Former primary made read-only',
+  fence: 'Server made read-only',
   restarted_primary: 'Restarted primary made writable',
   stopped_replica: 'Replication started again',
   read_only_primary: 'Primary made writable',
@@ -221,7 +221,7 @@ const KINDS = {
 };
 
 /** Their second server is only the primary or the source, so an arrow would suggest a move. */
-const WITHOUT_MOVE = ['former_primary', 'rejoin', 'rebuild', 'stopped_replica', 'upstream'];
+const WITHOUT_MOVE = ['fence', 'rejoin', 'rebuild', 'stopped_replica', 'upstream'];
 
 export const capitalised = (text = '') => text.charAt(0).toUpperCase() + text.slice(1);
 

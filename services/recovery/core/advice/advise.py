@@ -56,6 +56,7 @@ AUTHORS: Final[Mapping[FindingKind, Callable[[Problem, Instance, DecisionInput],
     FindingKind.REPLICA_LAGS: replica.of_lag,
     FindingKind.REPLICA_UNFIT: replica.of_unfit,
     FindingKind.GTID_INCOMPLETE: replica.of_incomplete_gtids,
+    FindingKind.DATA_DRIFT: divergence.of_drift,
     FindingKind.ERRANT_TRANSACTIONS: divergence.of_errant,
     FindingKind.TRANSACTIONS_LOST: divergence.of_lost,
     FindingKind.PRIMARY_SET_BACK: divergence.of_setback,
@@ -95,5 +96,7 @@ def _decides(wait: Wait, problem: Problem) -> bool:
     if wait.server != problem.server or (problem.kind is FindingKind.PRIMARY_SET_BACK and not wait.is_alarm):
         return False  # A setback outlasts the repair of its server.
     is_same_problem = wait.blocked.orchestrator_code == problem.kind.orchestrator_code and problem.kind not in AUTHORS
-    is_unreported = wait.action is None or wait.row is Row.ADOPT or (wait.is_alarm and not wait.action.is_reported)
+    is_unreported = (
+        wait.action is None or wait.row is Row.FAILOVER_BY_SQL or (wait.is_alarm and not wait.action.is_reported)
+    )
     return is_same_problem or is_unreported

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
-from services.recovery.core.cluster.cluster import FORKED
+from services.recovery.core.cluster.drift import passed_on
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
@@ -12,6 +12,7 @@ from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
 )
+from services.shared.topology.drift import drift_text, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
@@ -45,15 +46,12 @@ def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
     advice = rejoin.rebuild(known, server.key)
     if server.other_server is not None:
         return f"{server.key} has returned without the data that it had as the primary", advice
-    if server.role is Role.COPYING and not server.record.needs_new_copy:
-        return f"the rebuild of {server.key} was interrupted after its copy", rejoin.attachment(known, server.key)
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", advice
     if server.record.has_unacknowledged_surplus:
         return f"{server.key} has transactions that no client saw committed", advice | _of_later_rebuilds(known, server)
-    if skipped := server.record.skipped:
-        confirmation = Advice.of(advised.confirm_data(server.key), when="that has changed no data")
-        return f"{server.key} has skipped {skipped}, which a primary wrote before its promotion", advice | confirmation
+    if server.record.drift:
+        return drift_text(server.record.drift, server.key), advice
     if server.instance is not None and server.instance.allows_anonymous:
         return f"{server.key} may have transactions that the primary lacks", advice
     return f"the data of {server.key} differs from that of the primary", advice
@@ -66,5 +64,9 @@ def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
     return Advice.of(rehearsed.policy_change(known, rebuild_unacknowledged=True).that("makes such rebuilds automatic"))
 
 
-def of_fork(known: DecisionInput, server: Member) -> tuple[str, Advice]:
-    return f"{server.key} cannot be compared: {FORKED}", rejoin.rebuild(known, server.key)
+def of_drift(_: Problem, replica: Instance, known: DecisionInput) -> Advice:
+    """Return the two ends of drift. A confirmation is left out while the source would pass it on again."""
+    rebuild, sources = rejoin.rebuild(known, replica.key), filter(None, map(known.cluster.record_at, replica.sources))
+    if any(handling_of(passed_on(source.drift)).is_alarm for source in sources):
+        return rebuild
+    return rebuild | Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")

@@ -30,7 +30,7 @@ from services.shared.topology.key import InstanceKey
 def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     """Return the blocker of a procedure whose dry run is a refusal."""
     reason = why_refused(plan)
-    if action.row is Row.ADOPT and action.target is not None:
+    if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
         advice = split_brain.of_refused_adoption(known, action.target)
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
     if _why_loss_refused(plan):
@@ -66,7 +66,9 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
         return outage.revival(known, action.server) | unfenced.then(retry) | alternatives
     if not action.is_met_by(plan := known.plan(action)):
         return of_refusal(known, action, plan).advice
-    if action.row is Row.ADOPT and attempt.requested_successor != action.target:  # That attempt met a second writer.
+    if (
+        action.row is Row.FAILOVER_BY_SQL and attempt.requested_successor != action.target
+    ):  # That attempt met a second writer.
         return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
     return _of_replaced_primaries(known, action) | blocked.advice  # The dry run assumes that a rescue succeeds.
 
@@ -121,7 +123,7 @@ def _of_loss(known: DecisionInput, action: Action) -> Advice:
         if action.is_reported
         else rehearsed.failover(known, action.server)
     )
-    replicas = NO_ADVICE if action.row is Row.OTHER_SERVER else by_hand("start its silent replicas")
+    replicas = NO_ADVICE if action.row is Row.REINSTALLED_PRIMARY else by_hand("start its silent replicas")
     return start | replicas | forced
 
 

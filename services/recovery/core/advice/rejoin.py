@@ -13,7 +13,7 @@ from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import commits_prevent_copy, needs_hook
+from services.recovery.core.procedures.rebuild import commits_prevent_copy, needs_backup, needs_hook
 from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
@@ -72,9 +72,8 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     primary, role = instance_of(known.cluster.snapshot, known.primary.key), known.cluster.role_of(key)
     effect = "copies it again" if role is Role.COPYING else "exports what the primary lacks, and replaces its data"
     advice = Advice.of(advised.rebuild(key).that(effect))
-    # No export finds rows whose GTIDs the primary has, too.
-    needs_backup = role is not Role.COPYING and (known.cluster.is_forked(server) or server.setback is not None)
-    if needs_backup:
+    may_lose_rows = needs_backup(server, known.cluster) or (role is not Role.COPYING and server.setback is not None)
+    if may_lose_rows:
         advice = Advice.of(advised.rebuild(key).that("replaces its data", gives_up="the rows that differ"))
 
     plan = known.rehearse(RecoveryKind.REBUILD, key, primary.key)
@@ -93,7 +92,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         advice = advice.after(rehearsed.policy_change(known, rebuild_by_hook=True).that("copies across versions"))
     steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
-    backup = [ByHand(f"back up {key}")] if needs_backup else []
+    backup = [ByHand(f"back up {key}")] if may_lose_rows else []
     return rehearsed.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
 
 
@@ -143,7 +142,7 @@ def _start(server: Instance) -> list[StartServer]:
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
     if server.key in primary.sources:
         yield advised.reset_replication(primary.key).that("ends the pair", gives_up=rehearsed.CHANNEL)
-    if known.cluster.is_forked(primary) and primary.setback is not None:
+    if not known.cluster.is_comparable(primary) and primary.setback is not None:
         yield advised.acknowledge_setback(primary.key)
     for source in server.sources:
         if why_only_copy(server, source, [primary]):

@@ -67,7 +67,7 @@ def _best_first(members: Sequence[Member], known: DecisionInput) -> list[Member]
     """
 
     def lacks_nothing(member: Member) -> bool:
-        if any(other.is_forked for other in members):  # Equal GTIDs then prove nothing.
+        if any(other.record.drift or not other.is_comparable for other in members):  # Equal GTIDs then prove nothing.
             return False
         return all(other.compared_with(member) == Same() for other in members if other is not member)
 

@@ -20,7 +20,7 @@ from services.recovery.core.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
-from services.recovery.core.cluster.cluster import FILTERED, Cluster
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
     backlog,
@@ -33,6 +33,7 @@ from services.recovery.core.servers.positions import (
 )
 from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay
 from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 
@@ -46,23 +47,21 @@ class _Cost(NamedTuple):
     """The order of outcomes: smaller is better, and each field only breaks the ties of the previous ones.
 
     Attributes:
-        is_partial: Filters have excluded changes that another replica has, so its GTIDs understate the loss.
+        is_partial: Its drift forbids a catch-up from it, so the number of its transactions says little.
         is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
-        has_skipped: It lacks a write that its position is past, and that no donor can give it.
+        may_lack_rows: Its own drift, and that of its donor, would make the loss unknown.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
-        is_unverified: It may have other rows than the primary under some GTIDs.
-        is_skipped: It has a write of its own that others would skip, so they would need a rebuild.
+        has_drift: Its promotion would give drift to all other members.
     """
 
     is_partial: bool
     is_delayed: bool
     behind: int
-    has_skipped: bool
+    may_lack_rows: tuple[bool, bool]
     commits_wait: bool
     is_alone: bool
-    is_unverified: bool
+    has_drift: bool
     rule: tuple[int, bool]
-    is_skipped: bool
     is_indirect: bool
     lost_count: int
     is_slow: bool
@@ -166,9 +165,7 @@ def _is_candidate(
         return False
     source = next(replica for replica in replica_set.replicas if replica.key in indirect.sources)
     is_usable = source.key not in refusals or refusals[source.key][0].is_veto
-    return is_usable and not (
-        why_no_source(source) or replica_set.cluster.is_filtered(source) or configured_delay(source)
-    )
+    return is_usable and not (why_no_source(source) or replica_set.cluster.drift_of(source) or configured_delay(source))
 
 
 def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
@@ -181,16 +178,16 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
     behind = replica_set.behind(replica) if holding is not None else 0
+    handling = replica_set.cluster.handling_of(replica)
     return _Cost(
-        is_partial=bool(replica_set.cluster.is_filtered(replica)) and replica_set.has_unfiltered,
+        is_partial=handling.donor is Use.NEVER,
         is_delayed=is_delayed and not replica_set.is_worth_waiting_for(replica),
         behind=0,
-        has_skipped=bool(replica_set.cluster.skipped_by(replica)),
+        may_lack_rows=(handling.hides_loss, False),
         commits_wait=False,
         is_alone=False,
-        is_unverified=replica_set.cluster.is_unverified(replica),
+        has_drift=handling.promoted is not Use.FREELY,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
-        is_skipped=bool(replica_set.skipped_of(replica)),
         is_indirect=holding is None,
         lost_count=0,
         is_slow=is_slow,
@@ -214,6 +211,7 @@ def _cost(replica_set: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
     has_own_replicas = any(result.candidate.key in replica.sources for replica in replica_set.indirect)
     return least._replace(
         behind=result.behind,
+        may_lack_rows=(least.may_lack_rows[0], handling_of(result.drift).hides_loss),
         commits_wait=bool(result.why_commits_wait),
         is_alone=bool(lost_count) and not result.sources and not has_own_replicas,
         lost_count=lost_count,
@@ -293,14 +291,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
     if holding.errant:
         facts.append(f"has errant transactions that {replica_set.failed.key} never had: {holding.errant}")
-    if skipped := replica_set.skipped_of(replica):
-        facts.append(f"has written {skipped}, which other servers would skip")
-    if skipped := replica_set.cluster.skipped_by(replica):
-        facts.append(f"has skipped {skipped}")
-    if replica_set.cluster.is_unverified(replica):
-        facts.append("may have other rows since a restart of a primary")
-    if replica_set.cluster.is_filtered(replica) and replica_set.has_unfiltered:
-        facts.append(FILTERED)
+    if drift := drift_text(replica_set.cluster.drift_of(replica)):
+        facts.append(drift)
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
     return "; ".join(facts)

@@ -22,7 +22,8 @@ from services.recovery.core.candidates.eligibility import (
     why_no_gtid,
     why_no_source,
 )
-from services.recovery.core.cluster.cluster import FILTERED, FORKED, Cluster
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.drift import passed_on
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.servers.positions import (
     Held,
@@ -34,7 +35,6 @@ from services.recovery.core.servers.positions import (
     lag_of,
     missing,
     own_transactions,
-    parsed,
     purged,
     read_from,
     received,
@@ -50,10 +50,11 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
-from services.shared.mysql.extra_transactions import Has, is_within, logged_alone, skipped_writes, written_as_replica
+from services.shared.mysql.extra_transactions import Has, logged_alone
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
+from services.shared.topology.drift import Drifts, Use, drift_text
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -142,10 +143,6 @@ class ReplicaSet:
         return union_all(self.flavor, self.histories.values())
 
     @cached_property
-    def has_unfiltered(self) -> bool:
-        return any(self.cluster.is_filtered(replica) is False for replica in self.replicas)
-
-    @cached_property
     def immovable(self) -> Mapping[InstanceKey, str]:
         """The replicas that can follow no candidate, with the reason."""
         return {replica.key: why for replica in self.replicas if (why := self._why_immovable(replica))}
@@ -186,12 +183,6 @@ class ReplicaSet:
             return bool(holding.errant)
         return bool(logged_alone(replica, [self.failed, *(other for other in self.reachable if other is not replica)]))
 
-    def skipped_of(self, replica: Instance) -> str:
-        """Return the writes on a MariaDB replica that another server would never receive if it were promoted."""
-        others = (self.failed, *self.replicas) if written_as_replica(replica, self.failed) else ()
-        skipped = (skipped_writes(other, replica, self.failed) for other in others if other.key != replica.key)
-        return next(filter(None, skipped), "")
-
     def is_slow(self, replica: Instance) -> bool:
         """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
         source = read_from(replica, self.failed.key)
@@ -215,6 +206,7 @@ class Outcome:
 
     Attributes:
         donor: The replica from which it first fetches transactions; None = it needs none, or none can serve it.
+        drift: What it gets from the donor together with those transactions.
         has: Its transactions at the promotion; None = unknown.
         behind: How far it then still is behind reachable replicas, as in `ReplicaSet.behind`. That much is lost.
         sources: The new source of each replica that can follow: the candidate, or else the donor.
@@ -225,6 +217,7 @@ class Outcome:
 
     candidate: Instance
     donor: Instance | None
+    drift: Drifts
     has: GtidSet | None
     behind: int
     sources: Mapping[InstanceKey, InstanceKey]
@@ -258,7 +251,8 @@ def outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
         donor is not None and donor.key in sources and replica_set.is_slow(donor)
     )
     why_commits_wait = _why_commits_wait(replica_set, candidate, sources)
-    return Outcome(candidate, donor, has, behind, sources, lost, why_commits_wait, is_slow)
+    drift = () if donor is None else fetched_drift(donor, candidate, replica_set.cluster)
+    return Outcome(candidate, donor, drift, has, behind, sources, lost, why_commits_wait, is_slow)
 
 
 # Transactions that the candidate gets.
@@ -280,7 +274,8 @@ def _fetch(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | Non
 
     def promise(donor: Instance) -> tuple[object, ...]:
         gain = missing(replica_set.histories[donor.key], own).count()
-        return -gain, bool(replica_set.holdings[donor.key].errant), replica_set.is_slow(donor), donor.key
+        has_drift = bool(fetched_drift(donor, candidate, replica_set.cluster))
+        return -gain, has_drift, bool(replica_set.holdings[donor.key].errant), replica_set.is_slow(donor), donor.key
 
     best: tuple[Instance | None, GtidSet] = None, own
     ahead = (replica for replica in replica_set.reachable if missing(replica_set.histories.get(replica.key, own), own))
@@ -337,6 +332,11 @@ def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     return replica_set.stuck.get(replica.key) or why_applier_failed(replica, replica_set.failed.key)
 
 
+def fetched_drift(donor: Instance, candidate: Instance, cluster: Cluster) -> Drifts:
+    """Return the drift that a candidate gets if it catches up from a donor."""
+    return passed_on(cluster.drift_of(donor), None if donor.key in candidate.sources else candidate)
+
+
 def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluster: Cluster) -> str:
     """Return why a candidate cannot fetch the primary's transactions from the binary log of a replica; else empty.
 
@@ -348,21 +348,17 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
         return "both need exactly one channel, with GTID auto-positioning"
     if donor.key in cluster.hands_off:
         return cluster.hands_off[donor.key]
-    if cluster.is_forked(donor):
-        return FORKED
+    own = {drift.cause for drift in cluster.drift_of(candidate) if drift.handling.replicates}
+    new = (drift for drift in fetched_drift(donor, candidate, cluster) if drift.cause not in own)
+    if forbidden := drift_text(drift for drift in new if drift.handling.donor is Use.NEVER):
+        return forbidden
     if has_filters(donor) and filters_of(donor) != filters_of(candidate):
         return "its replication filters exclude some changes"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
     # A mere doubt is no reason to give up what only the donor has.
     if cluster.banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
-    has, skipped = received(candidate, candidate.channels[0].source), cluster.skipped_by(donor)
-    if skipped and not (has and is_within(MariadbGtidSet.parse(skipped), str(has))):
-        return f"it has skipped {skipped}, and the candidate would skip that unnoticed"
-    if cluster.is_filtered(donor) and not cluster.is_filtered(candidate):
-        incomplete = parsed(donor.flavor, cluster.filtered_until(donor))
-        if not incomplete or without(incomplete, has):
-            return FILTERED
+    has = received(candidate, candidate.channels[0].source)
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):
         return f"it has purged {gone}"
     return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), cluster.policy)

@@ -7,13 +7,11 @@ from typing import Final
 
 from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.servers.positions import executed, parsed, without
-from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.extra_transactions import overtaken
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 class State(enum.Enum):
@@ -72,33 +70,6 @@ def _is_settled(set_back: int, confirmed: int, server: Instance) -> bool:
     return 0 < set_back <= confirmed
 
 
-def is_forked(record: MemberRecord | None, server: Instance | None) -> bool:
-    """Return whether the GTIDs of a server may name other rows than elsewhere: by the record, or by a new setback."""
-    if record is not None and record.forked:
-        return True
-    if server is None or server.allows_anonymous or (setback := new_setback(record, server)) is None:
-        return False
-    return setback.reused or (server.takes_writes and not setback.of_replica)  # Clients write between two readings.
-
-
-def is_filtered(record: MemberRecord | None, server: Instance) -> bool | None:
-    """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
-    return (record is not None and record.filtered) or has_filters(server)
-
-
-def why_rows_may_differ(record: MemberRecord | None, server: Instance) -> str:
-    """Return why a server may lack rows of the transactions that it counts as executed; empty = it has them."""
-    if record is not None and record.skipped:
-        return f"{server.key} has skipped {record.skipped}, which a primary wrote before its promotion"
-    if is_filtered(record, server):
-        return f"replication filters have excluded some changes whose GTIDs {server.key} has"
-    if is_forked(record, server):
-        return f"{server.key} is forked, so its GTIDs may name other rows"
-    if record is not None and record.unverified:
-        return f"{server.key} may have other transactions under the same GTIDs, since a primary has restarted"
-    return ""
-
-
 def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
     """Return the transactions that the primary had when it was confirmed, and lacks now; None: none are recorded."""
     had = parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
@@ -108,13 +79,3 @@ def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
     if isinstance(had, MariadbGtidSet) and isinstance(has, MariadbGtidSet):
         return (had - has) | MariadbGtidSet.parse(overtaken(reading, record.position))
     return without(had, has)
-
-
-def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
-    """Return whether a server may have the rows of transactions that a rewind has cut, although it lacks their GTIDs.
-
-    MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
-    also keeps them in InnoDB, so that the usual comparison finds a committed one.
-    """
-    is_rewound = record is not None and bool(record.rewound) and record.role is not Role.COPYING
-    return is_rewound and server.flavor is Flavor.MARIADB

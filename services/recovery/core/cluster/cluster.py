@@ -12,31 +12,26 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.cluster.classify import (
     State,
     classify,
-    is_filtered,
-    is_forked,
-    needs_row_check,
-    why_rows_may_differ,
 )
+from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
+from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto
+from services.shared.topology.drift import Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
-
-FORKED: Final = "its rows may differ whatever its GTIDs are, because a server has used GTIDs a second time"
-FILTERED: Final = "it lacks the changes that replication filters have excluded"
 
 
 @dataclass(frozen=True)  # No slots: derived values are stored in `__dict__`.
@@ -188,32 +183,27 @@ class Cluster:
         drains = () if self.record is None else self.record.planned_work.drained
         return self.leaving.union(self.snapshot.known_as(drain.endpoint) for drain in drains)
 
-    def is_forked(self, server: Instance) -> bool:
-        """Return whether the GTIDs of a server may name other rows than elsewhere. It is no donor and no candidate."""
-        return is_forked(self._record_of(server), server)
+    def drift_of(self, server: Instance) -> Drifts:
+        """Return why a server may have other rows than its GTIDs imply: by the record, and by the readings."""
+        record = self._record_of(server)
+        drifts = drift_of(record, server)
+        if server.mariadb_gtid_state is None or record is None or record.role is Role.PRIMARY:
+            return drifts
+        primary = None if self.primary is None else self.primary.instance
+        if primary is None or not (self.is_current(server) and self.is_read_after_change(primary, primary.key)):
+            return drifts
+        return merged(*drifts, *drift_by_writes(server, record.role, primary))
 
-    def skipped_by(self, server: Instance) -> str:
-        """Return the writes that a MariaDB member lacks, although its position is past them; empty = none."""
-        member = self._record_of(server)
-        return "" if member is None else member.skipped
+    def handling_of(self, server: Instance) -> Handling:
+        return handling_of(self.drift_of(server))
 
-    def is_filtered(self, server: Instance) -> bool | None:
-        """Return whether a server has filters, or has replicated through some; None = its filters were not read."""
-        return is_filtered(self._record_of(server), server)
+    def is_comparable(self, server: Instance) -> bool:
+        """Return whether the GTIDs of a server show which transactions it has."""
+        return handling_of(drift_of(self._record_of(server), server)).is_comparable
 
-    def is_unverified(self, server: Instance) -> bool:
-        """Return whether a member may have other rows than the primary, since a restart of a primary."""
-        member = self._record_of(server)
-        return member is not None and member.unverified
-
-    def why_rows_may_differ(self, server: Instance) -> str:
-        """Return why a server may lack rows of the transactions that it counts as executed; empty = it has them."""
-        return why_rows_may_differ(self._record_of(server), server)
-
-    def filtered_until(self, server: Instance) -> str:
-        """Return the GTID set after which the transactions of a filtered member are complete; empty = not known."""
-        member = self._record_of(server)
-        return "" if member is None else member.filtered_until
+    def may_lack_rows(self, server: Instance) -> bool | None:
+        """Return whether a server may lack rows of its transactions; None = its filters were not read."""
+        return self.handling_of(server).hides_loss or has_filters(server)
 
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""
@@ -315,10 +305,8 @@ class Cluster:
             return self.hands_off[instance.key]
         if instance.key in self.copying:
             return "a copy to it was not completed"
-        if self.is_forked(instance):
-            return FORKED
-        if needs_row_check(self.record_at(instance.key), instance):
-            return "it may have the rows of transactions that its rewind has cut"
+        if handling_of(drifts := self.drift_of(instance)).promoted is Use.NEVER:
+            return drift_text(drifts)
         if standby := self.standby_of(instance.key):
             return f"it belongs to {standby}, not to {self.active_subcluster}"
         if instance.promotion_rule is PromotionRule.MUST_NOT:
@@ -360,6 +348,14 @@ class Cluster:
         if self.record is None or tuple(records) == self.record.members:
             return self
         return replace(self, record=replace(self.record, members=tuple(records)))
+
+    def with_drift(self, server: Instance, drifts: Drifts) -> Cluster:
+        """Return the cluster as if a server had this drift too; the same object if there is none."""
+        if not drifts:
+            return self
+        known = self._record_of(server) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
+        records = {record.server_uuid: record for record in (*self._records, known.with_drift(*drifts))}
+        return self.with_members(list(records.values()))
 
     def with_drained(self, leaving: Collection[InstanceKey]) -> Cluster:
         """Return the cluster as if these servers were drained too."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from services.recovery.core.cluster.classify import ABSENT, NEW_PROCESS, State, is_forked
+from services.recovery.core.cluster.classify import ABSENT, NEW_PROCESS, State
+from services.recovery.core.cluster.drift import drift_of
 from services.recovery.core.cluster.record import MemberRecord
 from services.shared.mysql.extra_transactions import Comparison, Unknown, compare
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.drift import handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -43,8 +45,9 @@ class Member:
         return self.state in ABSENT
 
     @property
-    def is_forked(self) -> bool:
-        return is_forked(self.record, self.reading)
+    def is_comparable(self) -> bool:
+        """Whether its GTIDs show which transactions it has."""
+        return handling_of(drift_of(self.record, self.reading)).is_comparable
 
     @property
     def takes_writes(self) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
@@ -12,6 +11,7 @@ from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTra
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.channel import Upstream
+from services.shared.topology.drift import Cause, Drift, handling_of, merged
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
@@ -27,18 +27,13 @@ class StopCause(enum.Enum):
     """It was running until a restart, which has not started it. The server has kept its data, and uses GTIDs."""
     PASSING_ERROR = "passing_error"
     """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
+    CONFLICT = "conflict"
+    """Its applier has met a row or a table that differs from that of its source."""
     LASTING = "lasting"
     """An operator has stopped it, it has no channel or another error, or the cause is not known."""
 
 
 PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
-
-
-class CopyMethod(enum.Enum):
-    """How a rebuild copies the data of a donor."""
-
-    CLONE = "clone"
-    HOOK = "hook"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,22 +53,11 @@ class MemberRecord:
         subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
         owes_writes: Of the primary: an operator has opened the cluster, or a recovery has demoted or blocked it and has
             neither replaced it nor rolled back.
-        forked: Its GTIDs may name other rows than on other members, so no comparison of GTIDs counts for it.
+        drift: Why it may have other rows than its GTIDs imply. That of the primary passes to all other members.
         stop_cause: None = its replication was running when it was last read.
-        forked_by: The `Setback.process` of the primary, if that setback is the only reason for `forked`; else 0.
-        last_process: While `process` is 0, the last value that it had. Setbacks up to that process are settled.
-        skipped: MariaDB: GTIDs of a primary that this member never receives, because its position is past them.
-        rewound, rewind_id: The GTID set that a rewind was ordered to cut from its log, and that recovery. Empty: there
-            was none, or its rows are known to be gone.
-        claimed_by_recovery: Of a `claimed` member: it was read-only until a recovery began to promote it. Consensus
-            keeps this for as long as the member has that role.
+        last_process: While `process` is 0, the last value that it had. What it has lost up to that process is settled.
+        rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
-        filtered: It has replicated through filters, its own or those of a server above it, so it may lack rows.
-        filtered_until: What it had received when it was first read without filters in its path; empty = not known.
-        unverified: It, or the primary, was silent when a primary continued after a restart; their rows may differ.
-        unverified_after: Until it responds again, the GTID set with which that primary had started; empty = not known.
-        fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
-        uncompared_copy: Of a `copying` member: its copy is complete, and only awaits the comparison of its tables.
     """
 
     server_uuid: str
@@ -88,52 +72,43 @@ class MemberRecord:
     errant: ExtraTransactions | None = None
     subcluster: str = ""
     owes_writes: bool = False
-    forked: bool = False
+    drift: tuple[Drift, ...] = ()
     stop_cause: StopCause | None = None
-    forked_by: int = 0
     last_process: int = 0
-    skipped: str = ""
-    rewound: str = ""
     rewind_id: str = ""
-    claimed_by_recovery: bool = False
     has_privileged_clients: bool = False
-    filtered: bool = False
-    filtered_until: str = ""
-    unverified: bool = False
-    unverified_after: str = ""
-    fenced_process: int = 0
-    uncompared_copy: CopyMethod | None = None
+
+    def __post_init__(self) -> None:
+        causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]
+        assert len(causes) == len(set(causes)), "drift has one entry for each cause"
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
         """Whether it has diverged only by transactions that no client saw committed, as of its last fence."""
         is_proven = self.errant is not None and self.errant.harmless and bool(self.errant.never_acknowledged)
-        return is_proven and self.role in (Role.DIVERGED, Role.COPYING) and not self.forked
-
-    @property
-    def needs_new_copy(self) -> bool:
-        """Whether its copy was interrupted, or cannot be used."""
-        return self.role is Role.COPYING and (self.uncompared_copy is None or bool(self.skipped))
+        return is_proven and self.needs_rebuild and not handling_of(self.drift).needs_backup
 
     @property
     def needs_rebuild(self) -> bool:
-        return self.role is Role.DIVERGED or self.needs_new_copy
-
-    @property
-    def skipped_gtids(self) -> frozenset[str]:
-        return frozenset(filter(None, self.skipped.split(",")))
-
-    def with_skipped(self, gtids: Iterable[str]) -> MemberRecord:
-        return replace(self, skipped=",".join(sorted(gtids)))
+        return self.role in (Role.DIVERGED, Role.COPYING)
 
     def unconfirmed(self) -> MemberRecord:
         """Return it without a process, so that it is never classified as restarted."""
         return replace(self, process=0, last_process=self.process or self.last_process)
 
+    def with_drift(self, *drifts: Drift) -> MemberRecord:
+        return replace(self, drift=merged(*self.drift, *drifts)) if drifts else self
+
+    def without_drift(self, cause: Cause) -> MemberRecord:
+        return replace(self, drift=tuple(drift for drift in self.drift if drift.cause is not cause))
+
     def with_data_of_primary(self) -> MemberRecord:
-        """Return it after a copy, or after an operator has compared its rows."""
-        verified = replace(self, unverified=False, unverified_after="")
-        return replace(verified, forked=False, forked_by=0, skipped="", rewound="", filtered=False, filtered_until="")
+        """Return it after a copy, or after a comparison of its rows."""
+        return replace(self.without_conflict(), drift=())
+
+    def without_conflict(self) -> MemberRecord:
+        """Return it once it is known how its applier gets past a conflict."""
+        return replace(self, stop_cause=StopCause.LASTING) if self.stop_cause is StopCause.CONFLICT else self
 
     def without_back_off(self) -> MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)

@@ -274,7 +274,12 @@ class Situation:
         no other transactions with the UUID of the primary, unless that has lost some in a restart.
         """
         member, has, sent = self.cluster.primary, executed(primary), executed(replica)
-        if member is None or member.has_restarted or primary.setback is not None or self.cluster.is_forked(primary):
+        if (
+            member is None
+            or member.has_restarted
+            or primary.setback is not None
+            or not self.cluster.is_comparable(primary)
+        ):
             return primary
         if not (primary.semi_sync.lacks_replicas and self.cluster.role_of(replica.key) is Role.REPLICA):
             return primary
@@ -300,20 +305,20 @@ class Situation:
         )
         return is_stopped and own_transactions(server, self.primary) != Same()
 
-    def unfiltered_alternatives(self, writer: Instance) -> list[InstanceKey]:
-        """Return the servers that could be the primary instead of a filtered replica that was made writable.
+    def complete_alternatives(self, writer: Instance) -> list[InstanceKey]:
+        """Return the servers that could be the primary instead of a replica with drift that was made writable.
 
-        They have rows that it lacks, whatever the GTIDs show. The result is empty for a server without a channel: only
+        They may have more rows, whatever the GTIDs show. The result is empty for a server without a channel: only
         a complete promotion shows that an operator has chosen it.
         """
-        if not (writer.channels_in_use and self.cluster.is_filtered(writer)):
+        if not (writer.channels_in_use and self.cluster.may_lack_rows(writer)):
             return []
         candidates = (replica for replica in self.direct_replicas if not self.cluster.banned(replica))
         return [
             server.key
             for server in (*candidates, self.primary)
-            if server.reading.last_check_valid and not (server.stalled or self.cluster.is_forked(server))
-            if self.cluster.is_filtered(server) is False
+            if server.reading.last_check_valid and not server.stalled
+            if self.cluster.may_lack_rows(server) is False
         ]
 
     @property

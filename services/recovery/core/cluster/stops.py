@@ -19,6 +19,8 @@ from services.shared.topology.sources import SLOWEST_RETRY
 
 _LOCK_ERRORS: Final = frozenset({1205, 1213})
 """A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
+_CONFLICTS: Final = frozenset({1007, 1008, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1451, 1452})
+"""A database, a table, a column, a key or a row exists although it should not, or is missing."""
 _AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
 """Errors of a parallel worker that has stopped only because an earlier transaction has failed."""
 
@@ -26,12 +28,14 @@ _AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
 def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     """Return the cause by a reading and by the record, which may be of an earlier process; None: no thread is stopped.
 
-    A lasting cause stays until all threads run again. No start of threads replaces a missing channel.
+    A conflict or a lasting cause stays until all threads run again. No start of threads replaces a missing channel.
     """
     if not replica.channels:
         return StopCause.LASTING
     if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
         return None
+    if record.stop_cause is StopCause.CONFLICT or any(_errors(channel) & _CONFLICTS for channel in replica.channels):
+        return StopCause.CONFLICT
     channel, *others = replica.channels
     if others or record.stop_cause is StopCause.LASTING:
         return StopCause.LASTING
@@ -64,8 +68,14 @@ def pauses_past_return(replica: Instance, source: Instance) -> bool:
     return channel.io_errno in NETWORK_ERRORS and has_missed_start and is_long
 
 
-def _has_given_up_lock(channel: ReplicationChannel) -> bool:
+def _errors(channel: ReplicationChannel) -> set[int]:
+    """Return the errors with which the applier of a channel has stopped."""
     errors = {channel.sql_errno, *(worker.error_number for worker in channel.failed_workers)} - {0}
+    return set() if channel.sql_state is ThreadState.ON else errors
+
+
+def _has_given_up_lock(channel: ReplicationChannel) -> bool:
+    errors = _errors(channel)
     return not errors.isdisjoint(_LOCK_ERRORS) and errors <= _LOCK_ERRORS | _AFTER_OTHER_WORKER
 
 

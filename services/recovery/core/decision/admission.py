@@ -21,7 +21,7 @@ def with_admissions(known: DecisionInput) -> DecisionInput:
     recorded = {member.server_uuid for member in record.members}
     proposed = {server.server_uuid: server for server in known.cluster.servers if server.server_uuid not in recorded}
     admitted = (
-        MemberRecord(uuid, server.key, role)
+        MemberRecord(uuid, server.key, role, drift=other.drift if (other := known.other_record(uuid)) else ())
         for uuid, server in proposed.items()
         if uuid and (role := _role_of_new(server, record, known)) is not None
     )

@@ -1,21 +1,17 @@
-"""The conditions in the rows of `decide`. Each is a statement about one member. Pure.
-
-The first line of each docstring explains the condition in `docs/concepts/roles.md`.
-"""
+"""The conditions in `rules.py`. Each is a statement about one member. Pure."""
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.classify import State, lost_of_record, needs_row_check, new_setback
+from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
 from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.record import PASSING_CAUSES, StopCause
+from services.recovery.core.cluster.record import PASSING_CAUSES
 from services.recovery.core.cluster.stops import pauses_past_return
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.decision.obstacles import obstacle_of
-from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.durability import awaited_servers, before_writes
+from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
@@ -24,7 +20,7 @@ from services.shared.mysql.extra_transactions import Same, Unknown, compare
 from services.shared.registry.durability import NO_FALLBACK, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
-from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.drift import handling_of
 from services.shared.topology.role import REPLACED, Role
 
 # Any member.
@@ -38,18 +34,6 @@ def takes_writes(member: Member, _: DecisionInput) -> bool:
 def admits_writes(member: Member, _: DecisionInput) -> bool:
     """It takes writes, or has only `read_only`, which exempts privileged accounts."""
     return member.reading is not None and member.reading.admits_writes
-
-
-def has_lost_fence(member: Member, _: DecisionInput) -> bool:
-    """It has restarted since its last fence, and privileged accounts can write there."""
-    reading = member.reading
-    assert reading is not None
-    return reading.admits_writes and match_process(reading, member.record.fenced_process) is ProcessMatch.OTHER
-
-
-def has_no_procedure(member: Member, known: DecisionInput) -> bool:
-    """No procedure for it is open: a rejoin or a rebuild lifts the fence of its server on purpose."""
-    return known.open is None or known.open.failed != member.key
 
 
 def repairs_wait(_: Member, known: DecisionInput) -> bool:
@@ -73,79 +57,15 @@ def is_only_watched(_: Member, known: DecisionInput) -> bool:
     return known.cluster.policy.mode is not Mode.ACT
 
 
-# Forks.
+# Drift.
 
 
-def is_forked(member: Member, _: DecisionInput) -> bool:
-    """It was set back and may have written since, or the record says that its GTIDs may name other rows."""
-    return member.is_forked
+def must_not_replicate(member: Member, _: DecisionInput) -> bool:
+    """Its drift rules it out as a replica."""
+    return not handling_of(member.record.drift).replicates
 
 
-def is_newly_forked(member: Member, _: DecisionInput) -> bool:
-    """It is forked, and the record does not say so yet."""
-    return member.is_forked and not member.record.forked
-
-
-def has_forked_source(member: Member, known: DecisionInput) -> bool:
-    """Its source is forked. If that is the primary, it has connected to its new process, and is not ahead of it."""
-    sources = (source for source in known.cluster.members if source.is_forked and source.key in member.sources)
-    return any(
-        # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
-        source.role is not Role.PRIMARY
-        or (_has_reconnected(member, source) and not evidence.still_lacking(member, known))
-        for source in sources
-    )
-
-
-def _has_reconnected(replica: Member, source: Member) -> bool:
-    """An IO thread reports a connection to an ended process until its timeout, so the source must confirm it."""
-    if replica.reading is None or source.reading is None or not is_receiving(replica.reading, source.key):
-        return False
-    return any(report.server_id == replica.reading.server_id for report in source.reading.replica_reports)
-
-
-def primary_stays_forked(_: Member, known: DecisionInput) -> bool:
-    """The primary is forked, and the record has confirmed its process."""
-    return known.primary.record.forked and known.primary.state is State.SAME_PROCESS
-
-
-def may_have_lost_ones(member: Member, known: DecisionInput) -> bool:
-    """It is not known to lack every transaction that the primary has lost."""
-    return not evidence.lacks_all_lost(member, known)
-
-
-def is_forked_by_primary(member: Member, known: DecisionInput) -> bool:
-    """It was marked only because of the last setback of the primary."""
-    return member.record.forked_by != 0 and member.record.forked_by == evidence.setback_process(known)
-
-
-def shares_history(member: Member, known: DecisionInput) -> bool:
-    """It lacks every transaction that the primary has lost, and neither the primary nor its source is forked."""
-    is_exposed = known.primary.is_forked or has_forked_source(member, known)
-    return not is_exposed and evidence.lacks_all_lost(member, known)
-
-
-def has_skipped(member: Member, _: DecisionInput) -> bool:
-    """MariaDB: a primary took a write before its promotion, and its position was past that write."""
-    return bool(member.record.skipped)
-
-
-def has_passed_primary(member: Member, known: DecisionInput) -> bool:
-    """MariaDB: it, or the detached server that it follows, has written past a write of the primary; this is new."""
-    return not evidence.passed_by_writes(member, known) <= member.record.skipped_gtids
-
-
-def may_have_cut_rows(member: Member, _: DecisionInput) -> bool:
-    """MariaDB: a rewind has cut transactions from its log, and no check has shown that their rows are gone."""
-    return member.instance is not None and needs_row_check(member.record, member.instance)
-
-
-def primary_has_skipped(_: Member, known: DecisionInput) -> bool:
-    """A member that has skipped a write has become the primary."""
-    return has_skipped(known.primary, known)
-
-
-def primary_stays_set_back(_: Member, known: DecisionInput) -> bool:
+def primary_stays_after_loss(_: Member, known: DecisionInput) -> bool:
     """The primary has lost transactions in its restart, and no rival, replica or policy stops its reopening."""
     primary = known.primary
     is_set_back = primary.reading is not None and new_setback(primary.record, primary.reading) is not None
@@ -167,26 +87,6 @@ def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
     return stays and is_uncontested(primary, known) and not is_behind(primary, known)
 
 
-def primary_is_confirmed(_: Member, known: DecisionInput) -> bool:
-    """The primary responds from its recorded process."""
-    return known.primary.state is State.SAME_PROCESS
-
-
-def is_unverified(member: Member, _: DecisionInput) -> bool:
-    """Since a primary continued after a restart, its GTIDs may name other rows than those of other members."""
-    return member.record.unverified
-
-
-def primary_is_unverified(_: Member, known: DecisionInput) -> bool:
-    """An unverified member has become the primary."""
-    return is_unverified(known.primary, known)
-
-
-def awaits_comparison(member: Member, _: DecisionInput) -> bool:
-    """It is unverified, and has not been compared with what the primary had at that restart."""
-    return bool(member.record.unverified_after)
-
-
 # Promotions that are not published.
 
 
@@ -200,16 +100,6 @@ def is_promoted(member: Member, known: DecisionInput) -> bool:
     # A promotion removes the channel last. Until then it is connected, but to a primary whose writes are blocked.
     is_unfinished = member.role is Role.CLAIMED and known.primary.record.owes_writes
     return is_unfinished or not is_receiving(reading)
-
-
-def was_left_in_doubt(member: Member, known: DecisionInput) -> bool:
-    """A recovery has promoted it, not an operator, and no procedure is open that could still publish it."""
-    return member.record.claimed_by_recovery and known.open is None
-
-
-def is_overtaken(member: Member, known: DecisionInput) -> bool:
-    """The primary, or a replica that may be promoted, responds and has transactions of the primary that it lacks."""
-    return bool(evidence.ahead_of(member, known))
 
 
 def may_have_branched(member: Member, known: DecisionInput) -> bool:
@@ -292,13 +182,6 @@ def has_replaced_source(member: Member, known: DecisionInput) -> bool:
     return _role_of_source(member, known) in REPLACED
 
 
-def has_former_primary_as_source(member: Member, known: DecisionInput) -> bool:
-    """Its source was the primary, as after a power cut that has undone a re-point; it is in no standby."""
-    if known.primary.key in member.sources or known.cluster.standby_of(member.key):
-        return False
-    return any(source.key in member.sources and was_primary(source, known) for source in known.cluster.others)
-
-
 def has_intermediate_source(member: Member, known: DecisionInput) -> bool:
     """Its only source is another `replica`, and it is in no standby."""
     is_free = len(member.sources) == 1 and not known.cluster.standby_of(member.key)
@@ -309,19 +192,6 @@ def is_unserved(member: Member, _: DecisionInput) -> bool:
     """Its source has refused it, because it does not know its position, or has purged what it needs."""
     assert member.reading is not None
     return any(channel.io_errno in BINLOG_UNAVAILABLE for channel in member.reading.channels)
-
-
-def has_lost_channel(member: Member, _: DecisionInput) -> bool:
-    """It has no channel, and no operator had stopped or removed it: a power cut can undo the creation of a channel."""
-    assert member.reading is not None
-    return not member.reading.channels and member.record.stop_cause is not StopCause.LASTING
-
-
-def is_awaited(member: Member, known: DecisionInput) -> bool:
-    """Strict commits wait for a replica, and it would acknowledge them if its source were not a former primary."""
-    if not has_former_primary_as_source(member, known):
-        return False
-    return any(server.key == member.key for server in awaited_servers(known.situation(known.primary.key)))
 
 
 def _role_of_source(member: Member, known: DecisionInput) -> Role | None:
@@ -353,14 +223,6 @@ def was_primary(member: Member, known: DecisionInput) -> bool:
     return known.cluster.record is not None and member.record.server_uuid in known.cluster.record.former_uuids
 
 
-def has_new_process(member: Member, known: DecisionInput) -> bool:
-    """It has restarted since it was last read-only, and is neither the declared co-primary nor in a group."""
-    reading = member.reading
-    assert reading is not None
-    is_exempt = reading.group is not None or member.record.server_uuid == known.cluster.partner
-    return not is_exempt and match_process(reading, member.record.last_process) is ProcessMatch.OTHER
-
-
 def is_reinstalled(member: Member, _: DecisionInput) -> bool:
     """The server at its address has no source."""
     return member.other_server is not None and not member.other_server.sources
@@ -385,24 +247,14 @@ def may_rejoin(member: Member, known: DecisionInput) -> bool:
 
 def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
     """No gate and no guard objects to its rejoin."""
-    return obstacle_of(rejoin_of(Row.RETURNED, member, known), known) is None
+    return obstacle_of(rejoin_of(Row.FORMER_PRIMARY_RETURNS, member, known), known) is None
 
 
 def needs_copy(member: Member, known: DecisionInput) -> bool:
     """Its rejoin is refused, and waiting for the primary would not change that."""
-    obstacle = obstacle_of(rejoin_of(Row.REJOIN, member, known), known)
+    obstacle = obstacle_of(rejoin_of(Row.LEFT_BEHIND, member, known), known)
     plan = obstacle.plan if obstacle is not None else None
     return plan is not None and plan.refusal is not PlanRefusal.SUCCESSOR_LAGGING
-
-
-def has_complete_copy(member: Member, _: DecisionInput) -> bool:
-    """Its rebuild was interrupted after the copy, and before the comparison of its tables."""
-    return not member.record.needs_new_copy
-
-
-def keeps_its_data(member: Member, known: DecisionInput) -> bool:
-    """Its rejoin is not refused, or only until the primary has caught up."""
-    return not needs_copy(member, known)
 
 
 def rejoin_of(row: Row, member: Member, known: DecisionInput) -> Action:
@@ -479,11 +331,6 @@ def is_out(primary: Member, known: DecisionInput) -> bool:
 def has_failed(_: Member, known: DecisionInput) -> bool:
     """Analysis has confirmed that it is dead or stalled."""
     return evidence.failure_of_primary(known) is not None
-
-
-def has_findings(_: Member, known: DecisionInput) -> bool:
-    """Analysis reports something in its cluster, such as a read-only primary or a dead replica with replicas."""
-    return bool(known.findings)
 
 
 def follows_other_cluster(primary: Member, known: DecisionInput) -> bool:
@@ -585,15 +432,6 @@ def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
 def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
     """An operator has opened the cluster, or a recovery has demoted or blocked it and could not roll back."""
     return primary.record.owes_writes
-
-
-def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
-    """A gate or a guard objects to its reopening, other than the pause after a failed attempt."""
-    reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
-    if (obstacle := obstacle_of(reopening, known)) is None:
-        return False
-    blocked = obstacle.blocked
-    return blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED or blocked.until_time is None
 
 
 def has_outdated_record(primary: Member, _: DecisionInput) -> bool:

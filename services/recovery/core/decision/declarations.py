@@ -10,9 +10,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.cluster.classify import is_forked, why_rows_may_differ
+from services.recovery.core.cluster.drift import drift_of, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
-from services.recovery.core.decision.notes import as_primary, with_marks_only
+from services.recovery.core.decision.notes import as_primary, renewed
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.step import RecoveryKind
@@ -21,6 +21,7 @@ from services.recovery.core.servers.positions import applied_all
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
+from services.shared.topology.drift import handling_of, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -121,7 +122,7 @@ def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instanc
         other for other in servers if other.leads or (other.writable and other.server_uuid == record.server_uuid)
     )
     rivals = [other for other in writers if other.server_uuid != server.server_uuid]
-    notes = [as_primary(record, server), *(with_marks_only(record, rival, Role.DEPOSED) for rival in rivals)]
+    notes = [as_primary(record, server), *(renewed(record, rival, Role.DEPOSED) for rival in rivals)]
     fences = (f"{rival.key} is made read-only" for rival in rivals)
     return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))
 
@@ -176,15 +177,13 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
             case Unknown() if member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL):  # Clients wrote to no others.
                 abandoned[member.endpoint] = ""
     effects = [f"{successor.key} replaces {record.endpoint} as the primary"]
-    own = record.member(successor.server_uuid)
-    doubt = why_rows_may_differ(own, successor)
-    if not doubt and is_forked(record.member(record.server_uuid), readings.get(record.server_uuid)):
-        doubt = f"{record.endpoint} is forked, so it may have other rows under the same GTIDs"
-    if doubt:
+    drifts = drift_of(record.member(successor.server_uuid), successor)
+    of_primary = drift_of(record.member(record.server_uuid), readings.get(record.server_uuid))
+    if doubt := why_loss_hidden(drifts, successor.key) or why_loss_hidden(of_primary, record.endpoint):
         abandoned.setdefault(record.endpoint, "")
         effects.append(doubt)
-    if own is not None and own.skipped:
-        effects.append("the members that have the skipped write need a rebuild")
+    if drifts:
+        effects.append("all other members get data drift")
     if not successor.writable and record.closure is None:
         effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
     effects += _closure_effects(record, successor.key)
@@ -226,7 +225,7 @@ def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, 
     for replica in branch[1:]:
         known = record.member(replica.server_uuid)
         role = Role.COPYING if known is not None and known.role is Role.COPYING else Role.REPLICA
-        notes.append(with_marks_only(record, replica, role))
+        notes.append(renewed(record, replica, role))
     effects = [f"{server.key} is the primary of the new cluster {alias}" + ("" if server.writable else ", read-only")]
     effects += [f"{replica.key} is its replica" for replica in branch[1:]]
     effects.append(f"{alias} has the policy of the fleet")
@@ -262,8 +261,11 @@ def same_data(record: ClusterRecord, server: Instance) -> Declaration:
     member = record.member(server.server_uuid)
     if member is None or member.role is Role.PRIMARY:
         raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
-    if not (is_forked(member, server) or member.skipped or member.rewound or member.filtered or member.unverified):
-        return Declaration((f"the GTIDs of {server.key} are not in doubt",))
+    if not drift_of(member, server):
+        return Declaration((f"{server.key} has no data drift",))
+    for source in (other for other in record.members if other.endpoint in server.sources):
+        if handling_of(passed_on(source.drift)).is_alarm:
+            raise DeclarationRefused(f"{server.key} would get the data drift of its source {source.endpoint} again")
     confirmed = replace(member.with_data_of_primary(), process=server.process)
     note = confirmed if server.read_only else confirmed.unconfirmed()
     effect = f"{server.key} counts as having the rows of {record.endpoint}, as far as it has the same GTIDs"

@@ -1,7 +1,4 @@
-"""What a row of `decide` does with a member: it changes its record, calls for a procedure, or waits. Pure.
-
-The first line of each docstring explains the effect in `docs/concepts/roles.md`.
-"""
+"""What a row of `rules.py` does with a member: it changes its record, calls for a procedure, or waits. Pure."""
 
 from __future__ import annotations
 
@@ -10,51 +7,43 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.advice import divergence, outage, split_brain
-from services.recovery.core.cluster.classify import State, is_forked
-from services.recovery.core.cluster.filters import with_filter_mark
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import LONGEST_POSITION, MemberRecord, StopCause
+from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.stops import stop_cause
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.conditions import rejoin_of
 from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.mysql.extra_transactions import Has, Unknown
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 
 _REASONS: Final = {
-    Row.DEPOSED: "it takes writes, but has the role `{role}`",
-    Row.UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
-    Row.FENCE_LIFTED: "it takes writes, but has the role `{role}`",
-    Row.FENCE_ENDED: "a restart has ended its fence, and it has the role `{role}`",
-    Row.STARTED_WRITABLE: "it is a replica, and has started writable",
-    Row.WRITABLE_AGAIN: "it is a former primary, and has started writable",
-    Row.FENCE_BYPASSED: "privileged clients still write to this former primary",
-    Row.RIVAL_BYPASSED: "privileged clients still write to this former primary",
-    Row.PROMOTION_UNDONE: "a recovery has left its promotion in doubt, and it cannot be completed without a loss",
-    Row.PROMOTION_RESTARTED: "a recovery has left its promotion in doubt, and it has started writable",
-    Row.NOT_COMPARED: "it has the role `{role}`",
-    Row.BESIDE_RIVAL: "it has started writable, and another member may have been promoted",
-    Row.WRITES_CLOSED: "it takes writes, although an operator has closed them",
-    Row.STARTED_WITHOUT_WAIT: "it has started writable, and its commits do not wait as strict durability requires",
-    Row.WRITES_OWED: "a recovery has left it read-only, or with a channel",
-    Row.FENCE_IN_FLIGHT: "a statement of a recovery that was not rolled back may still reach it",
-    Row.OTHER_WRITER: "another server has the address of the primary",
-    Row.OTHER_SERVER: "another server has the address of the primary",
+    Row.FORMER_PRIMARY_IS_WRITABLE: "it takes writes, but has the role `{role}`",
+    Row.FORMER_PRIMARY_IS_UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
+    Row.REPLICA_STARTS_WRITABLE: "it is a replica, and has started writable",
+    Row.READ_ONLY_IS_BYPASSED: "privileged clients still write to this former primary",
+    Row.FORMER_PRIMARY_CANNOT_REJOIN: "it has the role `{role}`",
+    Row.RESTART_IN_A_SPLIT_BRAIN: "it has started writable, and another member may have been promoted",
+    Row.WRITES_ARE_CLOSED: "it takes writes, although an operator has closed them",
+    Row.RESTART_WITHOUT_SEMI_SYNC: "it has started writable, and its commits do not wait as strict durability requires",
+    Row.UNFINISHED_ROLLBACK: "a recovery has left it read-only, or with a channel",
+    Row.OTHER_WRITER_AT_ITS_ADDRESS: "another server has the address of the primary",
+    Row.REINSTALLED_PRIMARY: "another server has the address of the primary",
 }
 
 # Notes.
 
 
 def confirm(member: Member, known: DecisionInput) -> MemberRecord:
-    """Record its process: of the primary with its position; of others if read-only, with stops and filters."""
+    """Record its process: of the primary with its position; of others if read-only, with why they have stopped."""
     reading = member.reading
     assert reading is not None
     if member.role is Role.PRIMARY:
         # A server that reports no process is confirmed in every decision, which must not write the log each time.
         position = reading.executed_gtid_set if reading.process else ""
         return replace(member.record, process=reading.process, position=position, owes_writes=False)
-    record, process = with_filter_mark(member, known.cluster), reading.process if reading.read_only else 0
+    record, process = member.record, reading.process if reading.read_only else 0
     cause = stop_cause(record, reading)
     if (process, cause) == (record.process, record.stop_cause):
         return record
@@ -63,7 +52,7 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
 
 def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
     """Give it the role `replica`, and confirm it."""
-    return replace(confirm(member, known), role=Role.REPLICA, uncompared_copy=None)
+    return replace(confirm(member, known), role=Role.REPLICA)
 
 
 def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
@@ -71,89 +60,17 @@ def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
     return replace(member.record.unconfirmed(), role=Role.REPLICA)
 
 
-def mark_forked(member: Member, _: DecisionInput) -> MemberRecord:
-    """Record that it is forked. It is `diverged`, unless it is the primary, awaits its fence, or is being copied."""
-    role = member.role if member.role in (Role.PRIMARY, Role.DEPOSED, Role.COPYING) else Role.DIVERGED
-    is_own_fork = is_forked(member.record.with_data_of_primary(), member.reading)
-    return replace(member.record, role=role, forked=True, forked_by=0 if is_own_fork else member.record.forked_by)
+def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
+    """It is `diverged`, unless it awaits its fence or is being copied."""
+    return member.record if member.role in (Role.DEPOSED, Role.COPYING) else replace(member.record, role=Role.DIVERGED)
 
 
-def suspect_fork(member: Member, known: DecisionInput) -> MemberRecord:
-    """Record that it is forked, and whether the setback of the primary is the only reason."""
-    has_other_reason = member.role in (Role.DIVERGED, Role.COPYING) or set(member.sources) - {known.primary.key}
-    return replace(mark_forked(member, known), forked_by=0 if has_other_reason else evidence.setback_process(known))
+def suspect_reused_gtids(member: Member, known: DecisionInput) -> MemberRecord:
+    return set_aside(member, known).with_drift(Drift(Cause.REUSED_GTIDS))
 
 
-def clear_fork(member: Member, _: DecisionInput) -> MemberRecord:
-    """It is no longer forked. If it was `diverged`, it is `fenced`, or a `replica` if its stop is lasting."""
-    return replace(member.record, role=_role_without_mark(member), forked=False, forked_by=0)
-
-
-def _role_without_mark(member: Member) -> Role:
-    """A `fenced` member is compared and attached, which would start replication that an operator has stopped."""
-    if member.role is not Role.DIVERGED:
-        return member.role
-    is_stopped = member.record.stop_cause is StopCause.LASTING
-    return Role.REPLICA if is_stopped and member.instance is not None and member.instance.sources else Role.FENCED
-
-
-def mark_unverified(member: Member, known: DecisionInput) -> MemberRecord:
-    """Record that it is unverified, with the transactions that the primary had at its start."""
-    primary = known.primary.reading
-    assert primary is not None
-    if member.record.unverified:  # What it may have from an earlier restart is part of a later start.
-        return member.record
-    # A node that has restarted as well has not read the start.
-    kept = primary.restart_gtid_set or (primary.executed_gtid_set if primary.read_only else "")
-    return replace(member.record, unverified=True, unverified_after=kept if len(kept) <= LONGEST_POSITION else "")
-
-
-def compare_with_restart(member: Member, known: DecisionInput) -> MemberRecord:
-    """It is forked if it had more than the primary at that restart, and stays unverified if that is not known."""
-    match evidence.beyond_restart(member, known):
-        case Has():
-            return replace(mark_forked(member, known), unverified=False, unverified_after="")
-        case comparison:
-            return replace(member.record, unverified=isinstance(comparison, Unknown), unverified_after="")
-
-
-def inherit_doubt(member: Member, _: DecisionInput) -> MemberRecord:
-    """Record that it is unverified; no reading can show that it has the same rows as the primary."""
-    return replace(member.record, unverified=True, unverified_after="")
-
-
-def accept_doubt(member: Member, _: DecisionInput) -> MemberRecord:
-    """Its data is now that of the cluster, so it is no longer unverified; the other members are."""
-    return replace(member.record, unverified=False)
-
-
-def mark_skipped(member: Member, known: DecisionInput) -> MemberRecord:
-    """Record that it skips this write. The next write of the primary would hide that."""
-    return member.record.with_skipped(member.record.skipped_gtids | evidence.passed_by_writes(member, known))
-
-
-def compare_skipped(member: Member, known: DecisionInput) -> MemberRecord:
-    """It is forked if it may have a write that the primary has skipped. What both have skipped no longer counts."""
-    own, of_primary = member.record.skipped_gtids, known.primary.record.skipped_gtids
-    if of_primary <= own:
-        role = member.role if own - of_primary or member.is_forked else _role_without_mark(member)
-        return replace(member.record.with_skipped(own - of_primary), role=role)
-    return replace(mark_forked(member, known).with_skipped(own - of_primary), forked_by=0)
-
-
-def accept_skipped(member: Member, _: DecisionInput) -> MemberRecord:
-    """Its data is now that of the cluster, so it lacks nothing; the members that differ are marked."""
-    return replace(member.record, skipped="")
-
-
-def accept_fork(member: Member, _: DecisionInput) -> MemberRecord:
-    """Its data is now that of the cluster, so it is no longer forked; the members that may differ are."""
-    return replace(member.record, forked=False)
-
-
-def discard_copy(member: Member, _: DecisionInput) -> MemberRecord:
-    """It needs a new copy: this one may have transactions that the primary has lost, even under the same GTIDs."""
-    return replace(member.record, uncompared_copy=None)
+def note_missed_restart(member: Member, _: DecisionInput) -> MemberRecord:
+    return member.record.with_drift(Drift(Cause.MISSED_RESTART))
 
 
 def keep(member: Member, _: DecisionInput) -> MemberRecord:
@@ -170,12 +87,6 @@ def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     compared_with = primary.key if primary.reading is not None and member is not primary else None
     reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
     yield known.action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
-
-
-def stop_writes(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Make it read-only, without a comparison. It is then a `rival` if it has taken writes, or its claim ends."""
-    # A fence with a comparison would make it `diverged`, and so give up its writes without an operator.
-    yield known.action(row, RecoveryKind.FENCE, member.key, _REASONS[row])
 
 
 def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
@@ -278,11 +189,6 @@ def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wa
     """Wait. The advice is to start the silent replicas, or to forget them."""
     remedy = outage.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
-
-
-def advise_backup(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. No export finds the rows that differ, so the advice is a backup, and then a rebuild."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.of_fork(known, member))
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:

@@ -157,7 +157,7 @@ GATES: Final = (  # The first closed gate is reported.
 def gates_of(action: Action) -> list[Gate]:
     """Return the gates of a call. Only a finding needs witnesses, and an adoption follows an operator's promotion."""
     exempt: tuple[str, ...] = () if action.is_reported else ("observers", "repetition", "hooks")
-    exempt += ("flapping", "brake") if action.row is Row.ADOPT else ()
+    exempt += ("flapping", "brake") if action.row is Row.FAILOVER_BY_SQL else ()
     return [gate for gate in GATES if gate.name not in exempt]
 
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.classify import is_forked, needs_row_check
+from services.recovery.core.cluster.drift import drift_of, needs_row_check
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
@@ -20,19 +20,16 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
-from services.recovery.core.steps.operations import ResetReplica
-from services.recovery.core.steps.rebuild import is_judged, method_of
+from services.recovery.core.steps.operations import InjectEmpty, ResetReplica, SkipEventGroup
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import (
     Same,
     Unknown,
     compare,
-    newest_by_server,
-    skipped_writes,
     why_cannot_catch_up,
-    written_as_replica,
 )
 from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -49,6 +46,8 @@ _PAUSES: Final = {
 }
 """The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
 _PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
+_CAUSING_DRIFT: Final = (StepKind.CATCH_UP, StepKind.CHANGE, StepKind.REWIND)
+_STARTS: Final = (ChangeKind.START_REPLICATION, ChangeKind.RESTART_REPLICATION)
 _STOPS: Final = (ChangeKind.STOP_REPLICATION, ChangeKind.RESET_REPLICA)
 _ONLY_REQUESTED: Final = (
     RecoveryKind.SWITCHOVER,
@@ -69,69 +68,72 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
-    """Return the record of a new primary. `decide` then moves the marks on its data to the others."""
-    primary = with_marks_only(record, server, Role.PRIMARY)
-    return replace(primary, process=server.process, position=server.executed_gtid_set, filtered=False)
+    """Return the record of a new primary. The decision then moves its drift to the other members."""
+    return replace(renewed(record, server, Role.PRIMARY), process=server.process, position=server.executed_gtid_set)
 
 
-def with_marks_only(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
-    """Return a new record of a server, which keeps only the marks on its data, and that of privileged clients."""
-    forked = record is not None and is_forked(record.member(server.server_uuid), server)
+def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
+    """Return a new record of a server, which keeps only its drift, and whether privileged clients use it."""
     known = _member(record, server)
+    drift = () if record is None else drift_of(known, server)
     return MemberRecord(
-        server.server_uuid,
-        server.key,
-        role,
-        forked=forked,
-        skipped=known.skipped,
-        filtered=known.filtered,
-        unverified=known.unverified,
-        has_privileged_clients=known.has_privileged_clients,
+        server.server_uuid, server.key, role, drift=drift, has_privileged_clients=known.has_privileged_clients
     )
 
 
+def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecord:
+    """Return the server of a recovery with the drift that its steps have ended, or have caused from their intent on."""
+    change = recovery.change and recovery.change.kind
+    for step in (step for step in recovery.steps if step.state is not StepState.PLANNED):
+        gtid_set = ",".join(operation.gtid for operation in step.operations_of(InjectEmpty))
+        if step.kind is StepKind.COMPARE and step.state is StepState.DONE:
+            subject = subject.with_data_of_primary()
+        elif step.kind is StepKind.REWIND:
+            subject = subject.with_drift(Drift(Cause.REWOUND, recovery.rewound))
+            subject = replace(subject, rewind_id=recovery.recovery_id)
+        elif change is ChangeKind.SKIP_TRANSACTION and (gtid_set or step.operations_of(SkipEventGroup)):
+            subject = subject.without_conflict().with_drift(Drift(Cause.SKIPPED, gtid_set))
+        elif change is ChangeKind.INJECT_EMPTY and step.source is not None:
+            subject = subject.with_drift(Drift(Cause.INJECTED, gtid_set))
+        elif change in _STARTS:  # Its applier tries the same transaction again.
+            subject = subject.without_conflict()
+    return subject
+
+
 def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
-    """Return the roles that follow from steps, by the record when this leader began the recovery."""
+    """Return the roles and the drift that follow from steps, by the record when this leader began the recovery."""
     before, notes = run.cluster.record, []
     for step in steps if before is not None else ():
-        if step.instance is None:
+        key = run.recovery.failed if step.operations_of(InjectEmpty) else step.instance
+        if key is None:
             continue
-        server = run.server(step.instance)
-        member = _member(before, server)
+        member = _member(before, run.server(key))
         if member.server_uuid and member.role is not Role.PRIMARY:
-            role = command_class(step).role_after(step, member.role, run.recovery)
-            member = _with_copy(member, run.recovery) if step.instance == run.recovery.failed else member
-            if role is Role.CLAIMED:  # An adoption has the same step, for a server that is writable already.
-                member = replace(member, claimed_by_recovery=server.read_only is True)
-            notes += [replace(member, role=role)] if role is not None else []
-            if step.kind is StepKind.REWIND:  # The log may be cut from the intent on.
-                notes.append(replace(member, rewound=run.recovery.rewound, rewind_id=run.recovery.recovery_id))
+            changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
+            if (role := command_class(step).role_after(step, member.role, run.recovery)) is not None:
+                notes.append(replace(changed, role=role))
+            elif step.kind in _CAUSING_DRIFT and (changed != member or member.drift):
+                notes.append(changed)
     return notes
 
 
-def _with_copy(member: MemberRecord, recovery: Recovery) -> MemberRecord:
-    """Return the server of a recovery with how far its copy is. The marks on its data stay unless that is replaced."""
-    copy, comparison = recovery.begun_copy, recovery.last_step(StepKind.COMPARE)
-    is_faulty = comparison is not None and comparison.state is StepState.FAILED
-    if is_faulty or (copy is not None and copy.state is not StepState.DONE):
-        return replace(member, uncompared_copy=None)
-    if copy is not None:
-        member = replace(member.with_data_of_primary(), uncompared_copy=method_of(copy))
-    return replace(member, uncompared_copy=None) if is_judged(recovery) else member
-
-
 def notes_of_publication(
-    record: ClusterRecord | None, servers: Sequence[Instance], primary: Instance, recovery: Recovery | None = None
+    record: ClusterRecord | None,
+    servers: Sequence[Instance],
+    primary: Instance,
+    recovery: Recovery | None = None,
+    drift: Drifts = (),
 ) -> list[MemberRecord]:
     """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
 
     Args:
         servers: Those of the cluster, as last read.
         primary: In a recovery, as it was before its promotion.
+        drift: What the recovery knows of its drift; the record may not have that yet.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
     doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
-    notes = [as_primary(record, primary)]
+    notes = [as_primary(record, primary).with_drift(*drift)]
     for server in servers:
         member = _member(record, server)
         is_new = record is None or record.member(server.server_uuid) is None
@@ -142,8 +144,7 @@ def notes_of_publication(
         elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
             notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
-            forked = member.forked or (recovery is not None and _has_split_writes(server, servers, recovery))
-            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA, forked=forked))
+            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
     if replaced is not None and replaced.server_uuid != primary.server_uuid:
         inherited = _inherited(primary, replaced)
@@ -151,18 +152,7 @@ def notes_of_publication(
     if recovery is not None and (record is None or not record.members):
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
-    return notes if record is None else _with_skipped(notes, record, servers, primary, recovery)
-
-
-def _has_split_writes(server: Instance, servers: Sequence[Instance], recovery: Recovery) -> bool:
-    """Return whether a successor has caught up from a MariaDB replica that has errant writes.
-
-    It receives only those after its position, and their GTIDs then hide the earlier ones.
-    """
-    if server.key != recovery.interim:
-        return False
-    former = next((other for other in servers if other.key == recovery.failed), None)
-    return former is not None and server.key not in former.sources and bool(written_as_replica(server, former))
+    return notes
 
 
 def _inherited(successor: Instance, replaced: MemberRecord) -> str:
@@ -173,44 +163,6 @@ def _inherited(successor: Instance, replaced: MemberRecord) -> str:
     return str(has.only_uuids([replaced.server_uuid])) if isinstance(has, MysqlGtidSet) else ""
 
 
-def _with_skipped(
-    notes: Iterable[MemberRecord],
-    record: ClusterRecord,
-    servers: Sequence[Instance],
-    successor: Instance,
-    recovery: Recovery | None,
-) -> list[MemberRecord]:
-    """Return notes with the writes of a successor that each member skips. Its first write as the primary hides them."""
-    by_uuid = {note.server_uuid: note for note in notes}
-    former = next((server for server in servers if recovery is not None and server.key == recovery.failed), None)
-    # Without a recovery, the members follow it already, and their positions no longer show what they have skipped.
-    of_all = _written_since_replaced(record, successor) if recovery is None else ""
-    for server in servers:
-        member = by_uuid.get(server.server_uuid) or record.member(server.server_uuid)
-        if member is None or member.server_uuid == successor.server_uuid:
-            continue
-        if skipped := of_all if former is None else skipped_writes(server, successor, former):
-            is_deposed = member.role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)  # As consensus does.
-            role = Role.DEPOSED if is_deposed else member.role
-            by_uuid[member.server_uuid] = replace(
-                member.with_skipped({*member.skipped_gtids, *skipped.split(",")}), role=role
-            )
-    return list(by_uuid.values())
-
-
-def _written_since_replaced(record: ClusterRecord, server: Instance) -> str:
-    """Return the writes of a former MariaDB primary, made as a replica, that its own replication has passed."""
-    member = record.member(server.server_uuid)
-    if member is None or member.role is Role.PRIMARY or server.server_uuid == record.partner:
-        return ""
-    inherited = newest_by_server(member.position) if server.passed_writes else {}
-    return ",".join(
-        f"{domain}-{writer}-{number}"
-        for (domain, writer), number in newest_by_server(server.passed_writes).items()
-        if number > inherited.get((domain, writer), number)
-    )
-
-
 def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     """Return the roles that the steps of a recovery have established, and what it has found out about its server.
 
@@ -219,8 +171,7 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     """
     if record is None:
         return []
-    changes_data = run.recovery.kind.attaches or run.recovery.kind is RecoveryKind.REWIND
-    of_steps = notes_of_steps(run, run.recovery.steps) if changes_data else []
+    of_steps = notes_of_steps(run, run.recovery.steps) if run.recovery.kind.attaches else []
     at_end = *_roles_at_end(record, run), *_owed_after_import(record, run)
     notes = {member.server_uuid: member for member in (*of_steps, *at_end) if member.server_uuid}
     if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
@@ -230,7 +181,8 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     subject = record.member_at(run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)
-        changed = with_back_off(_with_clients(_with_copy(subject, run.recovery), run), run.recovery, run.now)
+        changed = subject if subject.role is Role.PRIMARY else _with_changed_data(subject, run.recovery)
+        changed = with_back_off(_with_clients(changed, run), run.recovery, run.now)
         if changed != subject:
             notes[subject.server_uuid] = changed
     return list(notes.values())
@@ -265,7 +217,7 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.succeeded:
-        yield replace(subject, role=Role.REPLICA, process=server.process, stop_cause=None)
+        yield replace(subject.without_drift(Cause.REWOUND), role=Role.REPLICA, process=server.process, stop_cause=None)
     elif run.is_done(StepKind.COMPARE):
         # A donor can return what the copy was to remove. As `left`, the server would then be taken for a rival.
         if not server.channels_in_use and own_transactions(server, run.successor) != Same():
@@ -274,15 +226,14 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
             subject = replace(subject, role=Role.REPLICA)
-        if is_moved and recovery.change.kind in _STOPS:  # It may restart before its next probe.
-            subject = replace(subject, stop_cause=StopCause.LASTING)
+        if is_moved and recovery.change.kind in _STOPS and subject.stop_cause is not StopCause.CONFLICT:
+            subject = replace(subject, stop_cause=StopCause.LASTING)  # It may restart before its next probe.
         if subject != _member(record, server) and record.member(subject.server_uuid) is not None:
             yield subject
     elif _has_fenced(run) and subject in record.members and not recovery.last_step(StepKind.COPY):
-        rewound = "" if run.is_done(StepKind.CHECK_ROWS) else subject.rewound
-        yield replace(
-            subject, role=_role_after_fence(subject.role, run), rewound=rewound, fenced_process=server.process
-        )
+        role = _role_after_fence(subject.role, run)
+        is_rolled_back = run.is_done(StepKind.CHECK_ROWS) or role is Role.FENCED
+        yield replace(subject.without_drift(Cause.REWOUND) if is_rolled_back else subject, role=role)
 
 
 def _has_fenced(run: Run) -> bool:
@@ -300,7 +251,7 @@ def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberReco
         if member.role is Role.PRIMARY and (restore.enables_writes or restore.operations_of(ResetReplica)):
             yield replace(member, owes_writes=True)
         elif member.role is Role.REPLICA and not run.recovery.last_step(StepKind.PROMOTE, restore.instance):
-            yield replace(member, role=Role.LEFT)
+            yield replace(member.with_drift(*run.cluster.drift_of(run.server(restore.instance))), role=Role.LEFT)
 
 
 def _owed_after_import(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
-from services.recovery.core.cluster.classify import is_filtered
+from services.recovery.core.cluster.drift import drift_of
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.cluster.situation import silence
 from services.recovery.core.decision.declarations import Declaration, branch_of
-from services.recovery.core.decision.notes import with_marks_only
+from services.recovery.core.decision.notes import renewed
 from services.recovery.core.decision.standbys import tops_of
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import rebuild_order
@@ -23,6 +23,7 @@ from services.shared.mysql.extra_transactions import (
     newest_by_server,
     why_cannot_catch_up,
 )
+from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -78,9 +79,9 @@ def standby(
         origin = record if merged is None or record.member(server.server_uuid) else merged
         member = origin.member(server.server_uuid) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
         if server.key in diverged:
-            member = with_marks_only(origin, server, Role.DIVERGED)
+            member = renewed(origin, server, Role.DIVERGED)
         elif member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
-            member = with_marks_only(origin, server, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
+            member = renewed(origin, server, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
         notes[server.server_uuid] = replace(member, subcluster=name)
     for member in merged.members if merged is not None else ():  # These are absent or detached.
         if member.role is Role.PRIMARY and member.server_uuid not in notes:
@@ -115,8 +116,9 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
         if server.reading.last_check_valid and (obstacle := _why_no_gtid(server, primary)):
             raise DeclarationRefused(f"a standby needs GTIDs on all servers; {server.key}: {obstacle}")
     for source in (primary, top):
-        if (no_source := why_no_source(source)) or is_filtered(record.member(source.server_uuid), source):
-            obstacle = no_source[1] if no_source else "it has replication filters, or has replicated through some"
+        # Drift that is an alarm is reported, and travels with the member.
+        intended = (one for one in drift_of(record.member(source.server_uuid), source) if not one.handling.is_alarm)
+        if obstacle := no_source[1] if (no_source := why_no_source(source)) else drift_text(intended):
             raise DeclarationRefused(f"{source.key} cannot pass on all transactions: {obstacle}")
     if obstacle := why_not_replicate_from(top, primary):
         raise DeclarationRefused(f"{top.key} cannot replicate from {primary.key}: {obstacle}")

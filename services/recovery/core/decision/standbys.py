@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.candidates.eligibility import why_no_source
-from services.recovery.core.cluster.classify import is_filtered
+from services.recovery.core.cluster.drift import drift_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
@@ -66,7 +66,7 @@ def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
     """Return whether a replica passes on every transaction without a delay, and none of its own."""
     is_clean = server.read_only is True and not server.errant_gtid_set
     member = None if record is None else record.member(server.server_uuid)
-    return is_clean and not (why_no_source(server) or configured_delay(server) or is_filtered(member, server))
+    return is_clean and not (why_no_source(server) or configured_delay(server) or drift_of(member, server))
 
 
 # The shape.
@@ -83,7 +83,7 @@ def standby_calls(known: DecisionInput) -> Iterator[Action]:
         return
 
     def move(replica: Instance, source: InstanceKey, reason: str) -> Action:
-        return known.action(Row.DRIFT, RecoveryKind.STANDBY, replica.key, reason, source)
+        return known.action(Row.RECONCILIATION, RecoveryKind.STANDBY, replica.key, reason, source)
 
     movable = {server.key for server in servers if _is_movable(known, server)}
     in_standby = {server.key for server in servers if server.record.subcluster in record.standbys}

@@ -53,4 +53,4 @@ def upstream_calls(known: DecisionInput) -> Iterator[Action]:
         is_ready = server is not primary or known.cluster.may_import(server.reading)
         if is_ready and upstream_steps(server.reading, known.cluster, is_primary=server is primary):
             reason = "its upstreams differ from the record"
-            yield known.action(Row.DRIFT, RecoveryKind.UPSTREAM, server.key, reason, primary.key)
+            yield known.action(Row.RECONCILIATION, RecoveryKind.UPSTREAM, server.key, reason, primary.key)

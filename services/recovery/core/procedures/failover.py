@@ -19,7 +19,7 @@ from typing import Final
 
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import Veto, loss_veto, why_banned
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_in_relay_log, outcome
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetched_drift, only_in_relay_log, outcome
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
 from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
@@ -267,12 +267,14 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         source = run.recovery.source_before(successor.key)
         lost_donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
         first = run.server(interim) if interim and not lost_donor else successor
-        if first is not successor and only_in_relay_log(successor, source, first):
+        if first is not successor and (only_in_relay_log(successor, source, first) or run.cluster.drift_of(first)):
             longest = _time_left(run, run.recovery.candidates)
             applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
             if not applied.done:
                 _note_unapplied(run, failures, successor.key, applied)
                 return None
+        if interim:
+            run.add_drift(successor, fetched_drift(run.server(interim), successor, run.situation().cluster))
         fetch = catch_up_step(successor, source, interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
@@ -423,8 +425,8 @@ def _why_not_adopted(situation: Situation, writer: Instance) -> str:
 
 def _why_needs_consent(situation: Situation, writer: Instance) -> str:
     """Return why a replica that was made writable becomes the primary only by request; empty if it needs none."""
-    if situation.automatic and (alternatives := situation.unfiltered_alternatives(writer)):
-        return f"{alternatives[0]} has the changes that replication filters have excluded on {writer.key}"
+    if situation.automatic and (alternatives := situation.complete_alternatives(writer)):
+        return f"{alternatives[0]} may have rows that {writer.key} lacks because of its data drift"
     return ""
 
 
@@ -468,6 +470,7 @@ def _why_not_instead(choice: Choice, wanted: Outcome, best: Outcome) -> str:
 def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen: str = "") -> Plan:
     """Return the plan that promotes a candidate, unless a veto forbids it."""
     replica_set, successor = choice.replica_set, chosen.candidate
+    situation = replace(situation, cluster=situation.cluster.with_drift(successor, chosen.drift))
     own = replica_set.holdings.get(successor.key, Held(None, None))
     holdings = {**replica_set.holdings, successor.key: Held(chosen.has, own.errant, own.foreign)}
     loss = expected_loss(situation, successor, holdings if replica_set.by_gtid else None)

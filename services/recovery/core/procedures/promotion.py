@@ -109,10 +109,12 @@ def take_choice(run: Run, plan: Plan) -> None:
 def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
-    # The other server of a pair keeps its channel, but not to receive the rows of a fork. The channel that an
+    # The other server of a pair keeps its channel, but not to receive rows under reused GTIDs. The channel that an
     # unfinished switchover has given to the old primary makes no pair.
     is_adopted = successor.key == run.situation().claimed and successor.server_uuid != run.cluster.partner
-    predecessor = replace(old_primary, channels=()) if is_adopted or run.cluster.is_forked(old_primary) else old_primary
+    predecessor = (
+        replace(old_primary, channels=()) if is_adopted or not run.cluster.is_comparable(old_primary) else old_primary
+    )
     promote = keeping_closed(promote_step(successor, predecessor, run.recovery.interim), run.cluster)
     promote = _with_events(promote, successor, old_primary, run.situation())
     protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))

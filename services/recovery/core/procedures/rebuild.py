@@ -7,7 +7,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.classify import needs_row_check
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.drift import rewound
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
@@ -16,13 +17,19 @@ from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import Obstacle, refused
-from services.recovery.core.procedures.rejoin import attach, compare_copy, detach, why_not_attach
+from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
-from services.recovery.core.servers.replicate_from import configured_delay
+from services.recovery.core.servers.replicate_from import configured_delay, has_filters
+from services.recovery.core.steps import sequences
 from services.recovery.core.steps.operations import InstallPlugin, dialect_of
-from services.recovery.core.steps.rebuild import ExportCommand, InventoryResult, clone_operations, is_judged, method_of
+from services.recovery.core.steps.rebuild import (
+    CompareCommand,
+    ExportCommand,
+    InventoryResult,
+    clone_operations,
+)
 from services.recovery.core.steps.verify import verify_step
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
@@ -37,8 +44,10 @@ from services.shared.mysql.extra_transactions import (
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 _SHORT_WAIT: Final = timedelta(minutes=1)
@@ -53,9 +62,7 @@ def rebuild(run: Run) -> Procedure[None]:
     try:
         inventory = None if run.is_done(StepKind.COPY) else (yield from _export_and_copy(run))
         yield from fence(run)
-        copy = run.recovery.begun_copy
-        assert copy is not None
-        yield from compare_copy(run, method_of(copy), copy.source, inventory)
+        yield from _compare_copy(run, inventory)
         yield from require(verify_step(run.recovery.successor))
         # A backup may end with a writer that the primary no longer knows, so only a proven difference counts.
         extra = _errant(run)
@@ -72,8 +79,6 @@ def rebuild(run: Run) -> Procedure[None]:
             raise
         if run.recovery.begun_copy.subject and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
             yield from _detach_uncompared(run)
-        if run.is_done(StepKind.COPY) and not is_judged(run.recovery):
-            raise Abort(f"{abort}; its copy is complete: `primacy server rejoin {server}` compares it") from None
         state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
         raise Abort(f"{abort}; {state}`primacy server rebuild {server}` copies it again") from None
 
@@ -103,9 +108,9 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
         raise Abort("it has further errant transactions, which clients may have seen committed")
     if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
         step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
-        yield from require(ExportCommand(step, rewound=record.rewound, rewind_id=record.rewind_id) if record else step)
+        yield from require(ExportCommand(step, rewound=rewound(record), rewind_id=record.rewind_id) if record else step)
 
-    yield from detach(run)
+    yield from _detach(run)
     yield from fence(run)
     yield from require(verify_step(run.recovery.successor))
     errant = _errant(run)
@@ -119,12 +124,31 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     return inventory
 
 
+def _compare_copy(run: Run, inventory: Inventory | None) -> Procedure[None]:
+    """Check the tables of a fenced copy. It may have the channel of its donor, which a faulty one must not keep."""
+    copy = run.recovery.begun_copy
+    assert copy is not None
+    if run.is_done(StepKind.COMPARE):
+        return
+    if run.old_primary.channels:
+        yield from _detach(run)
+        yield from fence(run)
+    step = Step(0, StepKind.COMPARE, run.recovery.failed, source=copy.source)
+    yield from require(CompareCommand(step, is_clone=not copy.subject, donor=inventory))
+
+
+def _detach(run: Run) -> Procedure[None]:
+    """Remove the channels of the server: it is then no candidate of a failover, and acknowledges nothing."""
+    if operations := sequences.remove_channels(run.old_primary):
+        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
+
+
 def _detach_uncompared(run: Run) -> Procedure[None]:
     """Remove a channel that a failed hook has started, if possible: a server that replicates counts as repaired."""
     if run.recovery.last_step(StepKind.COMPARE) is None:
         with suppress(Abort):
             yield from fence(run)
-            yield from detach(run)
+            yield from _detach(run)
 
 
 def _errant(run: Run) -> Comparison:
@@ -144,6 +168,9 @@ def plan_rebuild(situation: Situation) -> Plan:
     server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
     if obstacle := _why_needed(server, primary, situation) or why_not_attach(server, primary, situation):
         return refused(situation, (), *obstacle)
+    if situation.automatic and needs_backup(server, situation.cluster):
+        drift = drift_text(situation.cluster.drift_of(server), server.key)
+        return refused(situation, (), PlanRefusal.VETO, f"{drift}, and no export finds the rows that differ")
     if situation.automatic and outranks_copy(replace(situation, failed=primary.key), server.key):
         return refused(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")
 
@@ -184,6 +211,11 @@ def plan_rebuild(situation: Situation) -> Plan:
             step_on(server, StepKind.COPY, source=donor.key, subject=situation.rebuild_hook),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
+
+
+def needs_backup(server: Instance, cluster: Cluster) -> bool:
+    """Return whether a copy may destroy rows that only a server has, under GTIDs that the primary has too."""
+    return cluster.role_of(server.key) is not Role.COPYING and cluster.handling_of(server).needs_backup
 
 
 def rebuild_order(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[bool, bool]:
@@ -252,11 +284,9 @@ def _donors(server: Instance, primary: Instance, situation: Situation) -> list[I
         for replica in situation.snapshot.direct_replicas(primary.key)
         if replica.key != server.key and replica.key not in situation.cluster.hands_off
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
-        if situation.cluster.is_filtered(replica) is False
+        if has_filters(replica) is False and not situation.cluster.drift_of(replica)
         if not (replica.errant_gtid_set or configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates and not lost_own(replica, primary)
-        if not situation.cluster.why_rows_may_differ(replica)
-        if not needs_row_check(situation.cluster.record_at(replica.key), replica)
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
 

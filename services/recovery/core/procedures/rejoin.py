@@ -1,21 +1,18 @@
 """Attaches a server that came back to the primary, with its own data. Pure.
 
 A former primary or a lost replica becomes a replica of the current primary only if it has no errant transactions.
-Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`. A rejoin also
-finishes a rebuild that was interrupted after its copy.
+Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.classify import needs_row_check
-from services.recovery.core.cluster.cluster import FORKED
-from services.recovery.core.cluster.record import CopyMethod
+from services.recovery.core.cluster.drift import needs_row_check
 from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.procedures.fence import fence, fence_and_compare, require
+from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import in_order
 from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
@@ -23,18 +20,16 @@ from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.durability import awaited_servers, before_writes
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.servers.inventory import Inventory
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step
 from services.recovery.core.steps.operations import SetReadOnly
-from services.recovery.core.steps.rebuild import CompareCommand
 from services.recovery.core.steps.upstream import import_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
+from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 
@@ -53,9 +48,6 @@ def rejoin(run: Run) -> Procedure[None]:
             assert run.recovery.loss is not None
             loss = replace(run.accept(plan).loss, acknowledged=run.recovery.loss.acknowledged)
             run.update(loss=loss.with_doubt_of(run.recovery.loss))
-        if (record := run.cluster.record_at(former)) is not None and (method := record.uncompared_copy) is not None:
-            yield from compare_copy(run, method, run.successor.key)
-            plan = run.accept(_plan_of(run))  # Its channel is gone.
         yield from in_order(run, plan.steps)
     except Abort as abort:
         if not run.recovery.cancelled_by:
@@ -67,32 +59,13 @@ def attach(run: Run) -> Procedure[None]:
     yield from in_order(run, [attach_step(run.old_primary, run.successor.key)])
 
 
-def compare_copy(
-    run: Run, method: CopyMethod, source: InstanceKey | None, inventory: Inventory | None = None
-) -> Procedure[None]:
-    """Check the tables of a fenced copy. It may have the channel of its donor, which a faulty one must not keep."""
-    if run.is_done(StepKind.COMPARE):
-        return
-    if run.old_primary.channels:
-        yield from detach(run)
-        yield from fence(run)
-    step = Step(0, StepKind.COMPARE, run.recovery.failed, source=source)
-    yield from require(CompareCommand(step, method=method, donor=inventory))
-
-
-def detach(run: Run) -> Procedure[None]:
-    """Remove the channels of the server: it is then no candidate of a failover, and acknowledges nothing."""
-    if operations := sequences.remove_channels(run.old_primary):
-        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
-
-
 def _plan_of(run: Run) -> Plan:
     return plan_rejoin(run.situation(target=run.recovery.successor, extra=run.recovery.extra))
 
 
 def plan_rejoin(situation: Situation) -> Plan:
     """Plan how an instance becomes a replica of the current primary, the target of the situation."""
-    if (record := situation.cluster.record_at(situation.failed)) is not None and record.needs_new_copy:
+    if situation.cluster.role_of(situation.failed) is Role.COPYING:
         reason = (  # Its GTIDs prove nothing about its tables.
             f"a copy to {situation.failed} was not completed: `primacy server rebuild {situation.failed}`;"
             " if you have restored it since, start its replication by SQL"
@@ -142,7 +115,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
     if server.flavor is not primary.flavor or server.allows_anonymous or primary.allows_anonymous:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} and {primary.key} have no comparable GTIDs: attach it by hand"
-    if situation.cluster.is_forked(primary):
+    if not situation.cluster.is_comparable(primary):
         return PlanRefusal.VETO, f"{primary.key} has used GTIDs a second time, and is not confirmed as the primary"
     for source in server.sources:
         if only_copy := why_only_copy(server, source, [primary]):
@@ -155,8 +128,9 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
 def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
     """Return why a server cannot follow the primary with the data that it has."""
     known, rebuild = situation.extra, f"`primacy server rebuild {server.key}`"
-    if situation.cluster.is_forked(server):
-        return PlanRefusal.QUARANTINED, f"{server.key} cannot be compared: {FORKED}; back it up, then {rebuild}"
+    if not situation.cluster.is_comparable(server):
+        drift = drift_text(situation.cluster.drift_of(server), server.key)
+        return PlanRefusal.QUARANTINED, f"{drift}; back it up, then {rebuild}"
     match compare(server, situation.with_waiting_commits(primary, server)):
         case Unknown(why):
             reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"

@@ -279,9 +279,9 @@ def _why_no_place(sibling: Instance, situation: Situation) -> tuple[Refusal, str
         return Refusal.NOT_REPLICATING, "one of its replication threads is not running"
     if unfit := why_no_source(sibling) or why_banned(sibling, situation.cluster):
         return unfit
-    filters = situation.cluster.is_filtered(sibling), situation.cluster.is_filtered(failed)
-    if None not in filters and filters[0] != filters[1]:
-        return Refusal.FILTERS_DIFFER, f"its replication filters differ from those of {failed.key}"
+    lacking = situation.cluster.may_lack_rows(sibling), situation.cluster.may_lack_rows(failed)
+    if None not in lacking and lacking[0] != lacking[1]:
+        return Refusal.FILTERS_DIFFER, f"its replication filters or its data drift differ from those of {failed.key}"
     return _why_behind(sibling, failed)
 
 

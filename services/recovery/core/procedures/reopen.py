@@ -133,5 +133,7 @@ def _doubt(situation: Situation) -> str:
     cluster = situation.cluster
     if cluster.primary is not None and cluster.primary.state is State.LOST_DATA:
         return f"{situation.failed} has restarted without transactions that it had"
-    silent = ", ".join(str(member.key) for member in cluster.others if member.is_absent and member.record.unverified)
+    if flushes_each_commit(situation.primary):
+        return ""
+    silent = ", ".join(str(member.key) for member in cluster.others if member.is_absent and member.record.drift)
     return silent and f"{situation.failed} does not flush each commit, and may have lost what {silent} received"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.classify import needs_row_check
+from services.recovery.core.cluster.drift import needs_row_check, rewound
 from services.recovery.core.model.plan import ExtraTransactions, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
@@ -56,10 +56,10 @@ def check_rows(run: Run) -> Procedure[None]:
     if not isinstance(result, RowsResult) and run.recovery.kind is not RecoveryKind.REBUILD:  # A copy needs no agent.
         raise Abort(f"its rows were not checked after its rewind: {result.error}")
     reason = f"a rewind has cut them from its binary log, but it may have their rows: {result.error}"
-    is_committed = isinstance(result, RowsResult) and result.committed
-    if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == record.rewound):
-        extra = ExtraTransactions(possibly_acknowledged=record.rewound, reason=reason)
+    cut, is_committed = rewound(record), isinstance(result, RowsResult) and result.committed
+    if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == cut):
+        extra = ExtraTransactions(possibly_acknowledged=cut, reason=reason)
     else:
-        extra = ExtraTransactions(never_acknowledged=record.rewound, reason=reason)
+        extra = ExtraTransactions(never_acknowledged=cut, reason=reason)
     proof = "the current primary lacks these transactions of the former one"
-    run.update(loss=replace(loss, state=LossState.BOUNDED, gtid_set=record.rewound, proof=proof), extra=extra)
+    run.update(loss=replace(loss, state=LossState.BOUNDED, gtid_set=cut, proof=proof), extra=extra)

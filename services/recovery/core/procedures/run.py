@@ -21,6 +21,7 @@ from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.repoint import BacklogResult
 from services.recovery.core.steps.rescue import RescueResult
+from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted, has_run_for
@@ -135,9 +136,9 @@ class Run:
         recovery = self.recovery
         if server.key != recovery.failed or not recovery.kind.begins_with_freeze:
             return False
-        is_forked = server.reading.last_check_valid and self.cluster.is_forked(server)
+        has_other_history = server.reading.last_check_valid and not self.cluster.is_comparable(server)
         is_another = "" != server.server_uuid != recovery.failed_server_uuid != ""
-        return is_another or (is_forked and recovery.kind.counts_as_promotion)
+        return is_another or (has_other_history and recovery.kind.counts_as_promotion)
 
     def was_promoted(self, server: Instance) -> bool:
         """Return whether a promotion without an answer has taken effect; a restart can make a server writable, too."""
@@ -169,6 +170,11 @@ class Run:
             newest = self.snapshot.with_instances(self.readings.values()) if self.readings else self.snapshot
             self._merged = self.snapshot, replace(self.cluster, snapshot=newest)
         return Situation(self._merged[1], recovery.failed, self.now, recovery.kind, **(known | facts))
+
+    def add_drift(self, server: Instance, drifts: Drifts) -> None:
+        """Give a server the drift that its next step causes; the intent of that step stores it."""
+        if drifts:
+            self.cluster, self._merged = self.cluster.with_drift(server, drifts), None
 
     def observe(self, server: Instance) -> None:
         """Keep a new reading of a server."""

@@ -38,7 +38,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     cause = stop_cause(record, replica)
     if cause is None or not replica.channels:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
-    if cause is StopCause.LASTING:
+    if cause in (StopCause.CONFLICT, StopCause.LASTING):
         reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
         return refused(situation, (), PlanRefusal.VETO, reason)
     (channel,) = replica.channels

@@ -56,6 +56,7 @@ from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.steps.promote import PromoteResult
 from services.shared.mysql.gtid import GtidSet, abbreviated, parse_gtid_set
+from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -321,14 +322,8 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     mismatch = _why_other_source(situation, target)
     if mismatch:
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
-    others = (server for server in situation.servers if server.key != situation.failed)
-    unfiltered = (server.key for server in others if situation.cluster.is_filtered(server) is False)
-    if situation.cluster.is_filtered(target) and (complete := next(unfiltered, None)) is not None:
-        reason = f"replication filters have excluded some changes there, but not on {complete}"
+    if reason := _why_drift_would_spread(situation, target):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
-    if not situation.force and (reason := _why_write_is_skipped(choice, target)):
-        remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}; {remedy}"
     if not positions and (surplus := _surplus(situation, choice, target)):
         remedy = f"`primacy server rebuild {target.key}` exports and removes them"
         reason = f"it has errant transactions ({abbreviated(str(surplus))}); {remedy}"
@@ -339,12 +334,18 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
 
 
-def _why_write_is_skipped(choice: Choice, target: Instance) -> str:
-    """Return which write a MariaDB replica and the other servers would not share after its promotion; empty = none."""
-    if skipped := choice.replica_set.cluster.skipped_by(target):
-        return f"it has skipped {skipped}, which would be lost"
-    written = choice.replica_set.skipped_of(target)
-    return written and f"it has written {written}, which other servers would skip"
+def _why_drift_would_spread(situation: Situation, target: Instance) -> str:
+    """Return why drift forbids a target. Intended drift does unless all replicas have some; other, unless forced."""
+    cluster = situation.cluster
+    drifts = cluster.drift_of(target)
+    others = (server for server in situation.servers if server.key != situation.failed)
+    complete = (server.key for server in others if cluster.may_lack_rows(server) is False)
+    if any(not drift.handling.is_alarm for drift in drifts) and (better := next(complete, None)) is not None:
+        return f"{drift_text(drifts)}, but {better} has all rows"
+    if situation.force or not cluster.handling_of(target).is_alarm:
+        return ""
+    remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
+    return f"{drift_text(drifts)}; {remedy}"
 
 
 def _surplus(situation: Situation, choice: Choice, target: Instance) -> GtidSet | None:
@@ -359,7 +360,7 @@ def _surplus(situation: Situation, choice: Choice, target: Instance) -> GtidSet 
 
 
 def _loss(situation: Situation, target: Instance) -> Loss:
-    return NO_LOSS.with_doubt(situation.cluster.why_rows_may_differ(target))
+    return NO_LOSS.with_doubt(why_loss_hidden(situation.cluster.drift_of(target), target.key))
 
 
 def _all_by_position(choice: Choice, target: Instance) -> bool:

@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Final
 
-from services.recovery.core.cluster.cluster import FORKED, Cluster
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, is_absent, silence
 from services.recovery.core.model.plan import (
@@ -58,6 +58,7 @@ from services.shared.registry.durability import (
     outside_acknowledger_count,
 )
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, start_time, started_after
@@ -98,11 +99,12 @@ def _doubt(situation: Situation, successor: Instance) -> str:
     for key in sorted(situation.maybe_promoted - {successor.key}):
         if not instance_of(situation.snapshot, key).reading.last_check_valid:
             return f"{key} may have been writable for a moment"
-    return situation.cluster.why_rows_may_differ(successor) or _why_forked(situation.cluster, situation.primary)
+    cluster = situation.cluster
+    return why_loss_hidden(cluster.drift_of(successor), successor.key) or _why_incomparable(cluster, situation.primary)
 
 
-def _why_forked(cluster: Cluster, former: Instance) -> str:
-    return f"{former.key} cannot be compared: {FORKED}" if cluster.is_forked(former) else ""
+def _why_incomparable(cluster: Cluster, former: Instance) -> str:
+    return "" if cluster.is_comparable(former) else drift_text(cluster.drift_of(former), former.key)
 
 
 def _loss_of_primary(
@@ -329,7 +331,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
-    is_partial = situation.cluster.why_rows_may_differ(successor)
+    is_partial = situation.cluster.handling_of(successor).hides_loss
     return all_read and (is_compared or is_absent(situation.primary)) and not (is_partial or loss.gtid_set)
 
 
@@ -452,7 +454,7 @@ def actual_loss(
         times = former.reading.last_checked_time, start_time(former)
         history = FormerPrimaryHistory(*times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end)
         extra = classify_errant(only_there, acknowledged, history)
-    doubt = _why_forked(cluster, former) or _why_set_back(cluster, former, primary)
+    doubt = _why_incomparable(cluster, former) or _why_set_back(cluster, former, primary)
     return Loss(state, str(only_there), proof, acknowledged=acknowledged).with_doubt(doubt), extra
 
 

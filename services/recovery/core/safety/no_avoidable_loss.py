@@ -69,14 +69,14 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
             return f"{holder} has {lacking}, which {target.key} lacks"
     cluster = situation.cluster
     for member in situation.direct_replicas if target.key == situation.failed else ():
-        is_witness = member.reading.last_check_valid and not cluster.is_forked(member)
+        is_witness = member.reading.last_check_valid and cluster.is_comparable(member)
         if is_witness and (lost := lost_in_setback(cluster.record_at(target.key), target, member)):
             return f"{member.key} has {lost}, which {target.key} has lost"
     if allowed is None or not situation.automatic:
         return ""
     # An operator can keep these rows by adopting that server, so no automatic failover gives them up.
-    if (original := unfiltered_original(situation, target)) is not None:
-        return f"{original} has the changes that replication filters have excluded on {target.key}"
+    if (original := complete_original(situation, target)) is not None:
+        return f"{original} may have rows that {target.key} lacks because of its data drift"
     if kept := kept_by_replaced(situation, target):
         return f"the replaced primary {min(kept)} has {kept[min(kept)]}, which {target.key} lacks"
     return ""
@@ -86,7 +86,7 @@ def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKe
     """Return the part of `abandoned` that replaced primaries have. Without a channel, they are no donors."""
     cluster = situation.cluster
     formers = (instance_of(situation.snapshot, key) for key in cluster.replaced - cluster.copying - {situation.failed})
-    detached = (former.key for former in formers if not (former.channels or cluster.is_forked(former)))
+    detached = (former.key for former in formers if not former.channels and cluster.is_comparable(former))
     return {key: lacking for key in detached if (lacking := abandoned(situation, replica).get(key))}
 
 
@@ -112,13 +112,13 @@ def is_fed(replica: Instance, primary: Instance) -> bool:
     return is_receiving(replica, primary.key) and not is_stale
 
 
-def unfiltered_original(situation: Situation, replica: Instance) -> InstanceKey | None:
-    """Return a server that has all transactions of a filtered replica, and so has more of their rows.
+def complete_original(situation: Situation, replica: Instance) -> InstanceKey | None:
+    """Return a server that has all transactions of a replica with drift, and so may have more of their rows.
 
     It is a replaced primary, or the present one if a restart has set it back. No comparison of GTIDs shows this loss,
     and no donor can repair it.
     """
-    if not situation.cluster.is_filtered(replica):
+    if not situation.cluster.may_lack_rows(replica):
         return None
     originals = set(situation.cluster.replaced) - {situation.failed}
     if _lacking_of_record(situation, situation.primary):

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.drift import rewound
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.servers.agents import TailSearch
@@ -39,7 +40,7 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
         return "its failover has not proven by semi-sync which commits it had acknowledged"
     if now >= acknowledged.until_time:
         return "its wait for replicas may have timed out"
-    if server is None or server.flavor is None or not server.server_id or member.is_forked:
+    if server is None or server.flavor is None or not server.server_id or not member.is_comparable:
         return "its history is not known"
     if server.semi_sync.wait_point != "AFTER_SYNC":
         return "its wait point is not AFTER_SYNC, so it has committed before it waited"
@@ -64,7 +65,13 @@ def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
     acknowledged, server, primary = member.record.acknowledged, member.instance, cluster.primary
     if acknowledged is None or acknowledged.log_position is None or server is None:
         return "its history is not known"
-    if primary is None or primary.reading is None or not cluster.is_led or primary.has_restarted or primary.is_forked:
+    if (
+        primary is None
+        or primary.reading is None
+        or not cluster.is_led
+        or primary.has_restarted
+        or not primary.is_comparable
+    ):
         return "the cluster has no confirmed primary"
     fence_time = cluster.waits_in_doubt.get(member.key)
     if fence_time is not None and (acknowledged.found_time is None or fence_time >= acknowledged.found_time):
@@ -95,8 +102,8 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
         return "its agent has not named transactions that only it has"
     if member.instance.flavor is Flavor.MYSQL and _may_have(member.instance, gtid_set):  # MariaDB shows waiting ones.
         return f"it was seen to have committed some of {gtid_set}"
-    if member.record.rewound not in ("", gtid_set):
-        return f"another rewind has been ordered, of {member.record.rewound}"
+    if rewound(member.record) not in ("", gtid_set):
+        return f"another rewind has been ordered, of {rewound(member.record)}"
     for other in (other for other in cluster.others if other.record.server_uuid != member.record.server_uuid):
         last = other.instance
         has_followed = last is not None and other.role is Role.REPLICA and cluster.primary.key in last.sources

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 
-from services.recovery.core.cluster.record import CopyMethod
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
@@ -89,10 +88,6 @@ class CopyByHookCommand(CopyCommand, HookCommand):
     """A copy that the `rebuild` hook makes."""
 
 
-def method_of(copy: Step) -> CopyMethod:
-    return CopyMethod.HOOK if copy.subject else CopyMethod.CLONE
-
-
 def clone_operations(donor: InstanceKey) -> Operations:
     """Return the operations of a clone. MySQL refuses it with `super_read_only`, and may restart writable after it."""
     return AllowDonor(donor), PersistReadOnly(), SetReadOnly(True, administrators=False), Clone(donor)
@@ -103,32 +98,15 @@ class CompareCommand(DataCommand):
     """Check the tables of a copy against those of the step's source.
 
     Attributes:
-        method: How the copy was made.
+        is_clone: The clone plugin has made the copy, and not a hook.
         donor: The tables of the source before the copy; None: they are read now.
     """
 
     kind = StepKind.COMPARE
 
-    method: CopyMethod = CopyMethod.CLONE
+    is_clone: bool = True
     donor: Inventory | None = None
-
-    def ended(self, result: StepResult, now: datetime) -> Step:
-        """Only a faulty copy is stored as a failure, so that a comparison which was merely prevented is repeated."""
-        step = super().ended(result, now)
-        is_prevented = step.state is StepState.FAILED and not isinstance(result, FaultyCopy)
-        return replace(step, state=StepState.SKIPPED) if is_prevented else step
 
     @classmethod
     def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
         return Role.LEFT if step.state is StepState.DONE else Role.COPYING
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FaultyCopy(StepResult):
-    """Result of COMPARE: the tables were read, and the copy must not be used."""
-
-
-def is_judged(recovery: Recovery) -> bool:
-    """Return whether a recovery has compared a copy to the end, with either result."""
-    comparison = recovery.last_step(StepKind.COMPARE)
-    return comparison is not None and comparison.state in (StepState.DONE, StepState.FAILED)

@@ -43,7 +43,6 @@ from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
-from services.shared.mysql.extra_transactions import passed_writes
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.inspection import select_options
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
@@ -172,7 +171,6 @@ def _read_server(session: SqlSession, known: Instance) -> Instance:
     state = replace(
         state,
         read_only_write_time=continued_write_time(known, state, now),
-        passed_writes=passed_writes(known, state.mariadb_gtid_state),
     )
     servers = session.servers()
     return with_upstreams(with_sources(replace(state, upstreams=()), servers), servers)

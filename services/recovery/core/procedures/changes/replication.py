@@ -152,13 +152,14 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
         )
     else:
         skip = change_step(replica, "skip one event group", SkipEventGroup())
+    drift = () if replica.key == context.primary else ("it then has data drift, and is promoted last",)
     return context.plan(
         (
             stop_step(replica, channel),
             skip,
             start_step(replica, channel, context.request.timeout),
         ),
-        notes=(f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}",),
+        notes=(f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}", *drift),
     )
 
 

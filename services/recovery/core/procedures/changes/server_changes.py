@@ -142,8 +142,10 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
             " if you have made the data equal, add --force",
         )
     step = change_step(_primary(context, replica), f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
-    note = f"{replica.key} keeps the changes of these transactions: compare its data with the primary's"
-    return context.plan((step,), notes=() if changes_data is False else (note,))
+    if changes_data is False:
+        return context.plan((step,))
+    note = f"{replica.key} keeps the changes of these transactions, so it has data drift until its rows are compared"
+    return context.plan((replace(step, source=replica.key),), notes=(note,))  # The source has their rows.
 
 
 def _primary(context: ChangeContext, replica: Instance) -> Instance:

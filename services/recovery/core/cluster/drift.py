@@ -1,0 +1,100 @@
+"""Which drift a reading shows, and how drift travels from one server to another. Pure.
+
+The evidence passes: a filter is removed, a position moves on. The record therefore keeps all drift until a copy, a
+comparison of rows or an operator ends it; `decision/drift.py` writes it there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from services.recovery.core.cluster.classify import new_setback
+from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.servers.positions import parsed, received, without
+from services.recovery.core.servers.replicate_from import has_filters
+from services.shared.mysql.extra_transactions import has_unreplicated_write, written_past
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.drift import Cause, Drift, Drifts, merged
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+
+def drift_of(record: MemberRecord | None, server: Instance | None) -> Drifts:
+    """Return the recorded drift of a server, with what its own reading adds."""
+    recorded = () if record is None else record.drift
+    shown = () if server is None else tuple(_shown_by(server, record))
+    return merged(*recorded, *shown) if shown else recorded
+
+
+def _shown_by(server: Instance, record: MemberRecord | None) -> Iterator[Drift]:
+    setback = None if server.setback is None or server.allows_anonymous else new_setback(record, server)
+    # Clients write between two readings.
+    if setback is not None and (setback.reused or (server.takes_writes and not setback.of_replica)):
+        yield Drift(Cause.REUSED_GTIDS)
+    if (record is None or record.role is not Role.PRIMARY) and has_filters(server):
+        yield Drift(Cause.FILTERED)
+    if record is not None and has_passed_conflict(record, server):
+        yield Drift(Cause.SKIPPED, server.executed_gtid_set)
+
+
+def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
+    """Return whether an applier runs again after a conflict. No status shows if the transaction was skipped."""
+    if record.stop_cause is not StopCause.CONFLICT or not replica.channels:
+        return False
+    return all(channel.sql_state is ThreadState.ON for channel in replica.channels)
+
+
+def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:
+    """Yield the drift that writes on a MariaDB member cause: replication resumes by number, whoever has used it."""
+    if server.flavor is not Flavor.MARIADB or server.group is not None:
+        return
+    if not server.takes_writes and written_past(server, primary):  # A writer may still be adopted.
+        yield Drift(Cause.SKIPPED)
+    if role not in (Role.REPLICA, Role.LEFT, Role.CLAIMED) or not server.channels or primary.sources:
+        return
+    is_fed = role is not Role.CLAIMED and any(channel.io_state is ThreadState.ON for channel in server.channels)
+    if (server.read_only or is_fed) and primary.setback is None and has_unreplicated_write(server, primary):
+        yield Drift(Cause.WRITE_ON_REPLICA)
+
+
+def passed_on(drifts: Iterable[Drift], candidate: Instance | None = None) -> Drifts:
+    """Return the drift that travels with the transactions of a server.
+
+    Args:
+        candidate: It is about to fetch only what it has not received. None: the recipient may have got any of them.
+    """
+    in_log = (drift for drift in drifts if drift.cause is not Cause.REWOUND)
+    return tuple(drift for drift in in_log if candidate is None or not _has_received_affected(candidate, drift))
+
+
+def _has_received_affected(candidate: Instance, drift: Drift) -> bool:
+    affected = parsed(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
+    return affected is not None and not without(affected, received(candidate, candidate.sources[0]))
+
+
+def after_promotion(primary: MemberRecord) -> Drifts:
+    """Return the drift of all other members, once the rows of a primary with drift are those of its cluster."""
+    return merged(*(_beside(drift, primary.position) for drift in primary.drift))
+
+
+def _beside(drift: Drift, position: str) -> Drift:
+    if not drift.handling.is_comparable:
+        return drift
+    return Drift(Cause.PROMOTION if drift.handling.is_alarm else drift.cause, position)
+
+
+def rewound(record: MemberRecord | None) -> str:
+    """Return the GTID set that a rewind was ordered to cut; empty: none, or its rows are known to be gone."""
+    drifts = () if record is None else record.drift
+    return next((drift.gtid_set or "" for drift in drifts if drift.cause is Cause.REWOUND), "")
+
+
+def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
+    """Return whether only its rows can show that a rewind of a server has taken effect.
+
+    MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
+    also keeps them in InnoDB, so that the usual comparison finds a committed one.
+    """
+    is_rewound = record is not None and bool(rewound(record)) and record.role is not Role.COPYING
+    return is_rewound and server.flavor is Flavor.MARIADB
