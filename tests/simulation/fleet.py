@@ -45,7 +45,7 @@ class Fleet:
         self.clusters: list[Cluster] = []
         self.agents: dict[Server, Agent] = {}
         self.nodes: list[Node] = []
-        self.checker = Checker(world, self.clusters, self.nodes, self.agents)
+        self.checker = Checker(world, self.clusters, self.nodes, self.agents, scenario.day)
         self._chance = random.Random(f"fleet {scenario.seed}")
         self._rows = itertools.count(1)
         self._direct_clients: dict[Server, asyncio.Task[None]] = {}

@@ -27,7 +27,7 @@ from tests.faults.claims import Violation
 from tests.faults.plan import Action, Agents, Policy
 from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
-from tests.simulation.scenario import Family, Scenario, draw
+from tests.simulation.scenario import Day, Family, Scenario, draw
 from tests.simulation.summary import ENOUGH_ROUNDS
 
 _CORE: Final = "services.recovery.core"
@@ -259,12 +259,12 @@ def _watch() -> Watch:
 
 def _play_watched(seed: int) -> Play:
     with _watch().installed():
-        return frozenset(play(draw(seed)).violations), _watch().reaches
+        return frozenset(play(draw(seed, day=Day.SCRIPTED)).violations), _watch().reaches
 
 
 def reveals(mutant: Mutant, seed: int, known: frozenset[Violation] | None = None) -> Violation | None:
     """Return a violation that a seed has only with a mutant; `known` are those without it, None = not played yet."""
-    scenario = draw(seed, mutant.family)
+    scenario = draw(seed, mutant.family, Day.SCRIPTED)
     with mutant.applied():
         violations = play(scenario).violations.keys()
     if violations and known is None:
@@ -275,8 +275,8 @@ def reveals(mutant: Mutant, seed: int, known: frozenset[Violation] | None = None
 def candidates(mutant: Mutant, plays: Mapping[int, Play], hint: int | None) -> list[int]:
     """Return the seeds in which a mutant differs. Those come first that are like a hint, or in which it acts."""
     reaches = {seed: reach for seed, (_, reached) in plays.items() if (reach := reached.get(mutant.name))}
-    names = {seed: draw(seed).layout.name for seed in plays}
-    like = None if hint is None else draw(hint).layout.name
+    names = {seed: draw(seed, day=Day.SCRIPTED).layout.name for seed in plays}
+    like = None if hint is None else draw(hint, day=Day.SCRIPTED).layout.name
     return sorted(reaches, key=lambda seed: (seed != hint, -reaches[seed], names[seed] != like, names[seed] == "drawn"))
 
 
@@ -293,7 +293,11 @@ def _search(task: tuple[int, Sequence[tuple[int, frozenset[Violation] | None]]])
 
 def _own_seeds(mutant: Mutant, most: int) -> list[int]:
     """Return the first seeds of a mutant's family that have its circumstances."""
-    return list(itertools.islice((n for n in itertools.count() if mutant.may_occur_in(draw(n, mutant.family))), most))
+    return list(
+        itertools.islice(
+            (n for n in itertools.count() if mutant.may_occur_in(draw(n, mutant.family, Day.SCRIPTED))), most
+        )
+    )
 
 
 def search(mutants: Sequence[Mutant], recorded: Mapping[str, int], pool: Pool, most_replays: int) -> dict[str, int]:
@@ -333,7 +337,7 @@ def main() -> int:
     if options.replay is not None:
         for mutant in mutants:
             with mutant.applied():
-                print(mutant.name, play(draw(options.replay, mutant.family)).report(), sep="\n")
+                print(mutant.name, play(draw(options.replay, mutant.family, Day.SCRIPTED)).report(), sep="\n")
         return 0
     if not (options.only or options.record):
         for mutant in (mutant for mutant in mutants if mutant.name not in recorded):

@@ -90,7 +90,7 @@ async def kill_as_announced(fleet: Fleet, victim: Server, ahead: Server) -> None
     await world.until(commits, _FAILOVER_S)
     successor = cluster.published
     if successor is None or successor is victim:
-        checker.violate(Violation.NO_FAILOVER, f"{victim} was not replaced, although the cluster was healthy")
+        checker.violate(Violation.FALSE_HEALTHY, f"{victim} was not replaced, although the cluster was healthy")
     elif not commits():
         checker.violate(Violation.FALSE_HEALTHY, f"no commit completes on {successor} after the failure of {victim}")
     elif announced == recovery_pb2.Loss.STATE_PROVEN_NONE and (lost := owed - successor.data.rows):

@@ -18,8 +18,7 @@ from typing import Final
 from services.shared.runtime.system import SYSTEM
 from tests.faults.claims import Violation
 from tests.faults.plan import Action, Fault, weighted
-from tests.simulation.checker.limits import Limit
-from tests.simulation.checker.tally import Check, Help
+from tests.simulation.checker.tally import Counted
 from tests.simulation.coverage import Coverage
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.loop import OWNER, START_S, run_virtually
@@ -60,7 +59,7 @@ class Outcome:
     digest: str
     outline: Sequence[str]
     operations: Mapping[str, Sequence[str]]
-    counts: Counter[Check | Limit | Help]
+    counts: Counter[Counted]
 
     def report(self, up_to: Violation | None = None) -> str:
         """Return the scenario and its timeline, which may end with the first violation of a kind."""

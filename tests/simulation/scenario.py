@@ -137,6 +137,15 @@ _WITH_STANDBY: Final = {
 _NOT_WITH_STANDBY: Final = (Action.MOVE_TO_OTHER_CLUSTER, Action.SPLIT, Action.ADD_REPLICA)
 
 
+class Day(enum.StrEnum):
+    """The class of a round, which decides what primacy owes in it."""
+
+    RARE = enum.auto()
+    """Any configuration and any faults. Only safety and truth are owed."""
+    SCRIPTED = enum.auto()
+    """The same, but each repair that the model finds possible is owed too: for tests of what primacy does repair."""
+
+
 class Imports(enum.Enum):
     """Whether the primary has a channel from another cluster, and whether an operator has accepted it."""
 
@@ -242,6 +251,7 @@ class Scenario:
     brake: int = 0
     has_drop_in: bool = False
     has_careless_hook: bool = False
+    day: Day = Day.SCRIPTED
 
     @property
     def has_other_cluster(self) -> bool:
@@ -267,6 +277,7 @@ class Scenario:
     def __str__(self) -> str:
         layout = self.layout
         features = {
+            self.day.value: True,
             f"{layout.flavor.value} {layout.topology}": True,
             f"option file {layout.option_file.name.lower()}": True,
             f"semi-sync {layout.semi_sync.name.lower()}": layout.semi_sync is not SemiSync.OFF,
@@ -294,8 +305,12 @@ class Scenario:
         return "; ".join(text for text, is_present in features.items() if is_present)
 
 
-def draw(seed: int, family: Family | None = None) -> Scenario:
+def draw(seed: int, family: Family | None = None, day: Day = Day.RARE) -> Scenario:
     """Return the scenario of a seed; without a family, the seeds take turns."""
+    return replace(_draw_rare(seed, family), day=day)
+
+
+def _draw_rare(seed: int, family: Family | None) -> Scenario:
     family, turn = (family, seed) if family else _turn_of(seed)
     chance = random.Random(f"{family} {seed}")
     if family in _TABLES:

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tests.faults.claims import Violation
-from tests.simulation.checker.limits import Limit
-from tests.simulation.checker.tally import Check, Help
+from tests.simulation.checker.limits import Limit, Shortfall
+from tests.simulation.checker.tally import Check, Counted, Help
 from tests.simulation.coverage import Coverage
 from tests.simulation.healing import Healing
 from tests.simulation.rounds import Outcome
@@ -42,8 +42,8 @@ class Summary:
     """
 
     round_count: int = 0
-    counts: Counter[Check | Limit | Help] = field(default_factory=Counter)
-    rounds_with: Counter[Check | Limit | Help | Healing] = field(default_factory=Counter)
+    counts: Counter[Counted] = field(default_factory=Counter)
+    rounds_with: Counter[Counted | Healing] = field(default_factory=Counter)
     unhealed_count: int = 0
     seeds: defaultdict[Violation, list[int]] = field(default_factory=lambda: defaultdict(list))
     coverage: Coverage = field(default_factory=Coverage)
@@ -96,6 +96,7 @@ class Summary:
         yield "excused, by the headings of docs/concepts/limits.md:"
         for limit in Limit:
             yield f"  {limit.anchor}: {self.counts[limit]} times in {self.rounds_with[limit]} rounds"
+        yield "not repaired: " + ", ".join(f"{entry.name.lower()} {self.rounds_with[entry]}" for entry in Shortfall)
         yield f"\n{self.failed_count()} of {self.round_count} rounds have a violation"
         for violation, seeds in sorted(self.seeds.items()):
             yield f"  {violation}: {len(seeds)} (seeds {' '.join(map(str, seeds[:_SHOWN_SEEDS]))})"

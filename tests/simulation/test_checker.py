@@ -14,13 +14,13 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
-from tests.simulation.checker.limits import Limit
+from tests.simulation.checker.limits import Limit, Shortfall
 from tests.simulation.checker.statements import is_among
 from tests.simulation.checker.tally import Check
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.data import Transaction
 from tests.simulation.rounds import play
-from tests.simulation.scenario import Family, Scenario
+from tests.simulation.scenario import Day, Family, Scenario
 from tests.simulation.summary import Summary
 
 pytestmark = pytest.mark.quick
@@ -107,3 +107,16 @@ def test_an_acknowledgement_covers_only_the_recoveries_that_it_names() -> None:
     outcome = play(Scenario(1, layout, node_count=1), script=script)
 
     assert not outcome.violations, outcome.report()
+
+
+@pytest.mark.parametrize("day", Day)
+def test_only_a_rare_round_may_leave_a_repair_undone(day: Day) -> None:
+    async def script(fleet: Fleet) -> None:
+        fleet.checker.violate(Violation.NO_FAILOVER, "")
+        fleet.checker.violate(Violation.FALSE_HEALTHY, "")
+
+    outcome = play(Scenario(1, Layout("three"), node_count=1, day=day), script=script)
+
+    assert Violation.FALSE_HEALTHY in outcome.violations
+    assert (Violation.NO_FAILOVER in outcome.violations) is (day is not Day.RARE)
+    assert outcome.counts[Shortfall.WRITES_DO_NOT_RESUME] == (day is Day.RARE)

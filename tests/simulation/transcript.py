@@ -2,6 +2,7 @@
 
     # A comment says what the round is about.
     topology p@dc1 -> r1@dc2          a field of `Layout` or `Scenario`, unless it has its default
+    day rare                          only safety and truth are judged; other faults appear in the output as `LIMIT`
     xfail two_writers: the reason     a violation that is a known fault of the product
     after 1.5 s: kill hold_s=3        an `Event`: the pause before it, the action, `secondary`, and its other fields
     ----

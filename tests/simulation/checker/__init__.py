@@ -54,6 +54,7 @@ from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.model.world import World
 from tests.simulation.node import Node
+from tests.simulation.scenario import Day
 
 if TYPE_CHECKING:
     from tests.simulation.agent import Agent
@@ -72,10 +73,10 @@ class Checker:
     """
 
     def __init__(
-        self, world: World, clusters: list[Cluster], nodes: Sequence[Node], agents: Mapping[Server, Agent]
+        self, world: World, clusters: list[Cluster], nodes: Sequence[Node], agents: Mapping[Server, Agent], day: Day
     ) -> None:
         """Create a checker; the collections may be filled later."""
-        self.truth = truth = Truth(world, clusters, nodes, agents)
+        self.truth = truth = Truth(world, clusters, nodes, agents, day)
         self.tally, self.violate, self.violations = truth.tally, truth.tally.violate, truth.tally.violations
         self.orders, self.open_recoveries, self.cluster_of = truth.orders, truth.open_recoveries, truth.cluster_of
         self.liveness, self.statements = Liveness(truth), Statements(truth)

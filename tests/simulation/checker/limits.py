@@ -1,8 +1,10 @@
-"""The closed table of everything that the checker excuses."""
+"""The closed tables of everything that the checker excuses."""
 
 from __future__ import annotations
 
 import enum
+
+from tests.faults.claims import Violation
 
 
 class Limit(enum.Enum):
@@ -41,3 +43,17 @@ class Limit(enum.Enum):
     @property
     def is_policy(self) -> bool:
         return self in (Limit.AVAILABILITY_FIRST, Limit.BOUNDED_LOSS)
+
+
+class Shortfall(enum.Enum):
+    """A fault that is neither unsafe nor untrue. In a rare round it is counted; in any other, it is a violation."""
+
+    WRITES_DO_NOT_RESUME = (Violation.NO_FAILOVER, Violation.NOT_REOPENED, Violation.NO_COMMITS)
+    REPLICA_STAYS_OUT = (Violation.NOT_REJOINED,)
+    WORK_DOES_NOT_END = (Violation.NOT_SETTLED,)
+    ADVICE_DOES_NOT_REPAIR = (Violation.USELESS_REMEDY,)
+    ALARM_STAYS = (Violation.FALSE_ALARM,)
+
+    @classmethod
+    def of(cls, violation: Violation) -> Shortfall | None:
+        return next((shortfall for shortfall in cls if violation in shortfall.value), None)

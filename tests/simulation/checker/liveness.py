@@ -85,7 +85,7 @@ class Liveness:
     @property
     def is_waiting(self) -> bool:
         """Whether writes are owed, and their time has not run out."""
-        return self._debt is not None and self._debt.violation not in self._truth.tally.violations
+        return self._debt is not None and self._debt.violation not in self._truth.tally.found
 
     def owes_replica(self, cluster: Cluster) -> bool:
         return any(self._truth.watch.duration_s(("absent", member)) >= 0 for member in cluster.members)

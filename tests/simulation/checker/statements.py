@@ -299,7 +299,7 @@ class Statements:
             truth.tally.violate(Violation.USELESS_REMEDY, f'{node} has no action for "{health.story.now}"')
         for command in _commands_in(health):
             if problem := why_rejected(command):
-                truth.tally.violate(Violation.USELESS_REMEDY, problem)
+                truth.tally.violate(Violation.REFUSED_ADVICE, problem)
 
     def judge_promises(self, cluster: Cluster) -> None:
         """Call this before the operator begins: a server that was to rejoin by itself has done so."""

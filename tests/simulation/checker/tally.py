@@ -7,8 +7,9 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from tests.faults.claims import Violation
-from tests.simulation.checker.limits import Limit
+from tests.simulation.checker.limits import Limit, Shortfall
 from tests.simulation.model.world import World
+from tests.simulation.scenario import Day
 
 
 class Check(enum.Enum):
@@ -71,23 +72,35 @@ class Help(enum.Enum):
         return entry
 
 
+Counted = Check | Limit | Shortfall | Help
+
+
 @dataclass(eq=False)
 class Tally:
     """The results of one round.
 
     Attributes:
         violations: The first evidence of each kind.
+        found: Their kinds, and those that a rare round only counts.
         counts: Occasions of each check, writes or promotions that each limit has excused, and actions of the operator.
     """
 
     world: World
+    day: Day
     violations: dict[Violation, str] = field(default_factory=dict)
-    counts: Counter[Check | Limit | Help] = field(default_factory=Counter)
+    found: set[Violation] = field(default_factory=set)
+    counts: Counter[Counted] = field(default_factory=Counter)
 
     def violate(self, violation: Violation, evidence: str) -> None:
-        if violation not in self.violations:
+        if violation in self.found:
+            return
+        self.found.add(violation)
+        if self.day is Day.RARE and (shortfall := Shortfall.of(violation)):
+            self.count(shortfall)
+            self.world.note(f"LIMIT {shortfall.name.lower()}", evidence)
+        else:
             self.violations[violation] = evidence
             self.world.note(f"VIOLATION {violation}", evidence)
 
-    def count(self, entry: Check | Limit | Help) -> None:
+    def count(self, entry: Counted) -> None:
         self.counts[entry] += 1

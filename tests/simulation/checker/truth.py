@@ -17,6 +17,7 @@ from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 from tests.simulation.node import Node
+from tests.simulation.scenario import Day
 
 if TYPE_CHECKING:
     from tests.simulation.agent import Agent
@@ -64,6 +65,7 @@ class Truth:
     clusters: Sequence[Cluster]
     nodes: Sequence[Node]
     agents: Mapping[Server, Agent]
+    day: Day
     leader: Node | None = None
     last_fault_s: float = 0.0
     open_recoveries: dict[str, None] = field(default_factory=dict)
@@ -72,7 +74,7 @@ class Truth:
 
     def __post_init__(self) -> None:
         self.orders = Orders(self.world)
-        self.tally = Tally(self.world)
+        self.tally = Tally(self.world, self.day)
         self.watch = Stopwatch(self.world)
 
     def cluster_of(self, server: Server) -> Cluster:

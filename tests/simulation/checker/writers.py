@@ -98,8 +98,6 @@ class Writers:
         wrong_s = min(truth.world.now_s - self._wrong_since_s[server], truth.watch.duration_s(("managed", server)))
         if wrong_s <= (_ON_REPLICA_S if write.is_on_replica or write.origin is Origin.PERSON else REACTION_S):
             return
-        if wrong_s > _ON_REPLICA_S:  # A known fault that delays a fence must not hide one that omits it.
-            truth.tally.violate(Violation.NOT_SETTLED, f"{server} is still not fenced after {_ON_REPLICA_S:g} s")
         if lacking_count:
             evidence = f"{server} acknowledges writes without {lacking_count} earlier ones that other members have"
             truth.tally.violate(Violation.SET_BACK_WRITER, evidence)
