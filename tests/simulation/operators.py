@@ -9,6 +9,8 @@ from typing import Final
 
 import grpc
 
+from services.shared.topology.drift import handling_of
+from services.shared.topology.convert import drift_from_proto
 from services.ctl.failure import Exit
 from services.shared.advice.advice import (
     Advice,
@@ -48,14 +50,9 @@ def is_whole(fleet: Fleet) -> bool:
     return not any(next(cluster.defects(), "") for cluster in clusters)
 
 
-def _has_fork(fleet: Fleet) -> bool:
-    """Return whether a server has lost data, and `primacy topology` shows a member as forked.
-
-    Only the model knows that the rows are equal all the same. If a replica reconnects before it is read, no server
-    shows which transactions it had with the same GTIDs, so an operator has to follow the advice.
-    """
-    has_lost_data = any(member.has_lost_data for member in fleet.clusters[0].members)
-    return has_lost_data and any(member.forked for member in health_of(fleet).members)
+def _has_drift(fleet: Fleet) -> bool:
+    """Return whether drift is an alarm. Only the model knows if the rows are equal, so that needs a person."""
+    return any(handling_of(map(drift_from_proto, member.drift)).is_alarm for member in health_of(fleet).members)
 
 
 def recommended(fleet: Fleet) -> Option:
@@ -98,7 +95,7 @@ class Operator:
             await settle(fleet, _REMEDY_S)
             has_waited = False
         for attempt in range(_MOST_REMEDIES):
-            if is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster and not _has_fork(fleet):
+            if is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster and not _has_drift(fleet):
                 return
             if attempt == 0:
                 self._checker.tally.count(Help.ROUNDS_WITH_AN_OPERATOR)
