@@ -18,9 +18,9 @@ import pytest
 
 from services.recovery.core.safety import no_avoidable_loss, single_writer
 
-_PYTEST: Final = [
+BARE_PYTEST: Final = [
     "-x", "--noconftest", "--disable-plugin-autoload", "--assert=plain", "--tb=no", "-c", os.devnull,
-    "--rootdir=.", "-p", "no:cacheprovider", "tests/unit/recovery/test_recovery_guards.py",
+    "--rootdir=.", "-p", "no:cacheprovider",
 ]  # fmt: skip
 _EQUIVALENT: Final = (
     "`not lacking` is False",
@@ -63,7 +63,7 @@ def run_tests(module: ModuleType, tree: ast.Module) -> int:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     os.environ.pop("PYTEST_ADDOPTS", None)  # It may name options of the `conftest.py` that is not loaded.
     exec(ast.unparse(tree), vars(module))
-    os._exit(pytest.main(_PYTEST))
+    os._exit(pytest.main([*BARE_PYTEST, "tests/unit/recovery/test_recovery_guards.py"]))
 
 
 def main() -> int:

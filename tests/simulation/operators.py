@@ -9,8 +9,6 @@ from typing import Final
 
 import grpc
 
-from services.shared.topology.drift import handling_of
-from services.shared.topology.convert import drift_from_proto
 from services.ctl.failure import Exit
 from services.shared.advice.advice import (
     Advice,
@@ -24,6 +22,8 @@ from services.shared.advice.advice import (
     Upgrade,
 )
 from services.shared.advice.convert import advice_from_proto
+from services.shared.topology.convert import drift_from_proto
+from services.shared.topology.drift import handling_of
 from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation
 from tests.simulation.checker.tally import Check, Help
@@ -95,7 +95,11 @@ class Operator:
             await settle(fleet, _REMEDY_S)
             has_waited = False
         for attempt in range(_MOST_REMEDIES):
-            if is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster and not _has_drift(fleet):
+            if (
+                is_whole(fleet)
+                and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster
+                and not _has_drift(fleet)
+            ):
                 return
             if attempt == 0:
                 self._checker.tally.count(Help.ROUNDS_WITH_AN_OPERATOR)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection
-from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -19,29 +18,26 @@ from services.recovery.controller.recoveries import NO_BLOCK
 from services.recovery.core.decision.decision import Row
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.steps.operations import SetOfflineMode
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.system import new_uuid
+from services.shared.topology.drift import Cause
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Fault
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Origin, Server
-from tests.simulation.model.session import Account, Session, connect
+from tests.simulation.model.session import Account, connect
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.node import Node
 from tests.simulation.promises import health_of
 from tests.simulation.rounds import Script, play
-from tests.simulation.scenario import Event, Scenario
+from tests.simulation.scenario import Day, Event, Scenario
 from tests.simulation.test_promises import STRICT, THREE
 from tests.simulation.test_stories import follow_advice
 
 READ_ONLY = Layout("starts read-only", THREE, Flavor.MYSQL, SemiSync.OFF, OptionFile.ALL_READ_ONLY)
 WRITABLE = replace(READ_ONLY, name="starts writable", option_file=OptionFile.ALL_WRITABLE)
 SEMI_SYNC = replace(READ_ONLY, semi_sync=SemiSync.NO_TIMEOUT)
-CROSS_SITE = replace(
-    READ_ONLY, topology="p@dc1 -> r1@dc1 r2@dc2", flavor=Flavor.MARIADB, fleet_policy=f"{STRICT}-cross-site"
-)
 _AT_ONCE = 25
 
 
@@ -75,6 +71,13 @@ def roles(fleet: Fleet) -> dict[str, str]:
     """Return the roles in the record of the first cluster, by the first part of the host name."""
     record = recovery_node(fleet).state.primaries[fleet.clusters[0].cluster_id]
     return {member.endpoint.host.partition(".")[0]: member.role.value for member in record.members}
+
+
+def drift(fleet: Fleet) -> dict[str, list[Cause]]:
+    """Return the causes of each member with drift, as `roles` returns the roles."""
+    members = recovery_node(fleet).state.primaries[fleet.clusters[0].cluster_id].members
+    causes = {member.endpoint.host.partition(".")[0]: [one.cause for one in member.drift] for member in members}
+    return {name: own for name, own in causes.items() if own}
 
 
 def recoveries(fleet: Fleet, kind: RecoveryKind) -> list[Recovery]:
@@ -384,21 +387,6 @@ async def _let_primary_return_diverged(fleet: Fleet) -> None:
     assert roles(fleet)["p"] == "diverged"
 
 
-@case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.FENCE_ENDED, node_count=1)
-async def diverged_server_is_fenced_once_after_a_restart(fleet: Fleet) -> None:
-    p = fleet.clusters[0].members[0]
-    await _let_primary_return_diverged(fleet)
-    fence_count = len(recoveries(fleet, RecoveryKind.FENCE))
-
-    await inject(fleet, Action.KILL, p, 1)
-    await wait(fleet, 6)
-    assert p.variables.tx_read_only
-
-    p.variables.tx_read_only = False  # For a repair by hand.
-    await wait(fleet, 6)
-    assert len(recoveries(fleet, RecoveryKind.FENCE)) == fence_count + 1
-
-
 @case(READ_ONLY, Row.FORMER_PRIMARY_IS_WRITABLE, Row.SOURCE_WAS_REPLACED)
 async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> None:
     cluster = fleet.clusters[0]
@@ -416,55 +404,19 @@ async def diverged_server_is_made_writable_and_gets_a_replica(fleet: Fleet) -> N
     assert (replica.channel.replicates, replica.channel.info.source) == (True, cluster.endpoint)
 
 
-async def _switch_over_and_restore_channel(fleet: Fleet, *, is_served: bool) -> None:
+@case(READ_ONLY, Row.SOURCE_LACKS_LOGS, node_count=1)
+async def former_primary_cannot_serve_a_restored_channel(fleet: Fleet) -> None:
     """Switch over to `r1`, give `r2` its channel from `p` again as a power cut can, and expect it below `r1`."""
     p, r1, r2 = fleet.clusters[0].members
     await run(fleet, f"switchover {p.key} --to {r1.key}")
     await wait(fleet, 2)
     await remove_channel(r2)
-    if not is_served:
-        await wait(fleet, 1)
-        p.data.purge()
+    await wait(fleet, 1)
+    p.data.purge()
     fleet.attach(r2, p)
     await wait(fleet, 6)
 
     assert (r2.channel.replicates, r2.channel.info.source) == (True, r1.key)
-
-
-@case(READ_ONLY, Row.SOURCE_LACKS_LOGS, node_count=1)
-async def former_primary_cannot_serve_a_restored_channel(fleet: Fleet) -> None:
-    await _switch_over_and_restore_channel(fleet, is_served=False)
-
-
-async def commits_wait_for_a_replica_of_the_former_primary(fleet: Fleet) -> None:
-    await _switch_over_and_restore_channel(fleet, is_served=True)
-    assert not fleet.clusters[0].rightful.waiting_commits
-
-
-for flavor in Flavor:
-    case(replace(CROSS_SITE, flavor=flavor), Row.AWAITED, node_count=1)(
-        commits_wait_for_a_replica_of_the_former_primary
-    )
-
-
-@case(replace(SEMI_SYNC, fleet_policy="--fence"), Row.FENCE_IN_FLIGHT, node_count=1)
-async def fence_is_retransmitted_long_after_its_rollback_has_failed(fleet: Fleet) -> None:
-    p, world = fleet.clusters[0].members[0], fleet.world
-    delayed = Session(p, leader(fleet).host, Account.PRIMACY, read_only=False, token=recovery_node(fleet).token or 0)
-    with ExitStack() as cuts:
-
-        def vanish(_: str, key: InstanceKey, __: int, statement: str) -> None:
-            if (key, statement) == (p.key, SetOfflineMode.__name__):
-                world.traps.remove(vanish)
-                p.sessions.append(delayed)
-                cuts.enter_context(world.cut(p.host))
-                fleet.checker.on_fault()
-
-        world.traps.append(vanish)
-        assert not await fleet.workstation.run(f"failover {p.key}")
-    await wait(fleet, 12)
-
-    assert (delayed.is_killed, p.admits(Account.APPLICATION)) == (True, True)
 
 
 @case(WRITABLE, Row.REPLICA_STARTS_WRITABLE)
@@ -496,12 +448,8 @@ async def primary_returns_from_a_snapshot_in_a_downtime(fleet: Fleet) -> None:
 
 @case(
     WRITABLE,
-    Row.PRIMARY_FORKED,
-    Row.FORK_RECEIVED,
-    Row.FORK_STAYS,
-    Row.FORK_ACCEPTED,
     Row.SEVERE_DRIFT,
-    Row.NEEDS_BACKUP,
+    Row.NEEDS_REBUILD,
 )
 async def primary_returns_writable_from_a_snapshot_and_stays(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
@@ -562,8 +510,8 @@ async def silent_replica_may_have_what_the_reopened_primary_has_lost(fleet: Flee
 UNFLUSHED = replace(READ_ONLY, topology="p@dc1 -> r1@dc2", flavor=Flavor.MARIADB, sync_binlog=0)
 
 
-async def restart_beside_silent_replica(fleet: Fleet, *, loses_writes: bool) -> None:
-    """Stop the replica, and restart the primary. No node reads the transactions that it may lose."""
+async def replica_that_has_missed_an_unflushed_restart_has_drift(fleet: Fleet) -> None:
+    """Stop the replica, and restart the primary. No node reads the transactions that it loses."""
     p, r1 = fleet.clusters[0].members
     (node,) = fleet.nodes
     with fleet.world.cut((node.host, p.host)), fleet.world.cut((node.host, r1.host)):
@@ -572,42 +520,29 @@ async def restart_beside_silent_replica(fleet: Fleet, *, loses_writes: bool) -> 
         await asyncio.sleep(0.7)
         r1.kill()
         p.kill()
-    if loses_writes:
-        # The checker lets the loss rule give up writes only at a promotion.
-        fleet.clusters[0].accept(p.data.rows - snapshot.rows)
-        p.data, p.has_lost_data = snapshot, True
+    # The checker lets the loss rule give up writes only at a promotion.
+    fleet.clusters[0].accept(p.data.rows - snapshot.rows)
+    p.data, p.has_lost_data = snapshot, True
     await inject(fleet, Action.KILL, p, 3)
     await wait(fleet, 5)
     (reopening,) = recoveries(fleet, RecoveryKind.RESTARTED_PRIMARY)
     assert reopening.loss is not None
     assert (p.variables.read_only, str(r1.key) in reopening.loss.doubt) == (False, True)
-    assert "The loss of a restart of the primary is unknown" in " ".join(health_of(fleet).story.why)
     r1.start()
-    await wait(fleet, 8)
-
-
-@case(UNFLUSHED, Row.MISSED_A_RESTART, Row.RETURN_COMPARED, node_count=1)
-async def replica_that_was_silent_at_a_harmless_restart_needs_no_operator(fleet: Fleet) -> None:
-    await restart_beside_silent_replica(fleet, loses_writes=False)
-    assert "unknown" not in " ".join(health_of(fleet).story.why)
-    assert_whole(fleet, fleet.clusters[0].members[:1])
-
-
-async def replica_that_returns_with_what_no_node_saw_the_primary_lose_is_forked(fleet: Fleet) -> None:
-    await restart_beside_silent_replica(fleet, loses_writes=True)
-    p, r1 = fleet.clusters[0].members
+    await wait(fleet, 12)
     assert r1.data.rows - p.data.rows
-    assert roles(fleet) == {"p": "primary", "r1": "diverged"}
+    assert drift(fleet) == {"r1": [Cause.MISSED_RESTART]}
+    assert health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY
 
 
 for flavor in Flavor:
-    case(replace(UNFLUSHED, flavor=flavor), Row.MISSED_A_RESTART, Row.RETURN_COMPARED, node_count=1)(
-        replica_that_returns_with_what_no_node_saw_the_primary_lose_is_forked
+    case(replace(UNFLUSHED, flavor=flavor), Row.MISSED_A_RESTART, node_count=1, day=Day.RARE)(
+        replica_that_has_missed_an_unflushed_restart_has_drift
     )
 
 
-@case(replace(WRITABLE, flavor=Flavor.MARIADB), Row.PRIMARY_FORKED, Row.PRIMARY_LOST_DATA, node_count=1)
-async def replicas_that_an_emptied_mariadb_primary_accepts_are_not_forked(fleet: Fleet) -> None:
+@case(replace(WRITABLE, flavor=Flavor.MARIADB), Row.PRIMARY_LOST_DATA, node_count=1)
+async def replicas_that_an_emptied_mariadb_primary_accepts_have_no_drift(fleet: Fleet) -> None:
     p, *replicas = fleet.clusters[0].members
     for replica in replicas:
         await run(fleet, f"server rule set {replica.key} must-not")
@@ -635,28 +570,41 @@ async def switchover_passes_no_errant_transaction_on_to_other_replicas(fleet: Fl
     assert_whole(fleet, [p])
 
 
-@case(replace(READ_ONLY, flavor=Flavor.MARIADB), Row.SKIPPED, Row.SKIP_COMPARED, Row.SKIP_ACCEPTED, node_count=1)
+@case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
 async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await r1.write(await connect(fleet.world, r1.host, r1.key, Account.PRIMACY, 1), None)
     await wait(fleet, 2)
     assert not await fleet.workstation.run(f"switchover {p.key} --to {r1.key}")
-    assert "which other servers would skip" in fleet.workstation.refusal
+    assert "other servers would skip" in fleet.workstation.refusal
 
     await run(fleet, f"switchover {p.key} --to {r1.key} --force")
     await wait(fleet, 7)
-    assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "diverged"}
+    assert drift(fleet) == {"p": [Cause.PROMOTION], "r2": [Cause.PROMOTION]}
     assert health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY
 
     await run(fleet, f"server rebuild {r2.key}")
     await wait(fleet, 2)
-    assert roles(fleet) == {"p": "diverged", "r1": "primary", "r2": "replica"}
+    assert drift(fleet) == {"p": [Cause.PROMOTION]}
 
     r1.kill()
     r2.kill()
     await wait(fleet, 8)
     assert fleet.clusters[0].published is p
-    assert roles(fleet) == {"p": "primary", "r1": "deposed", "r2": "diverged"}
+    assert drift(fleet) == {"r1": [Cause.PROMOTION], "r2": [Cause.PROMOTION]}
+
+
+@case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
+async def drift_of_a_donor_reaches_all_through_the_replica_that_catches_up(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    with fleet.world.cut((p.host, r2.host)):
+        await r1.write(await connect(fleet.world, r1.host, r1.key, Account.PRIMACY, 1), None)
+        await wait(fleet, 2)
+        p.kill()
+    await wait(fleet, 12)
+
+    assert fleet.clusters[0].published is r2
+    assert drift(fleet) == {"p": [Cause.PROMOTION], "r1": [Cause.WRITE_ON_REPLICA, Cause.PROMOTION]}
 
 
 @case(READ_ONLY, Row.OTHER_FINDING)

@@ -168,6 +168,12 @@ def record_of(present: Instance, *replicas: Instance, **by_role: Instance | Sequ
     return ClusterRecord(CLUSTER, "shop", present.key, present.server_uuid, 9, former, version=1, members=members)
 
 
+def with_facts(record: ClusterRecord, server: Instance, **facts: Any) -> ClusterRecord:
+    """Return a record in which the member at the address of a server has these fields."""
+    members = (replace(member, **facts) if member.endpoint == server.key else member for member in record.members)
+    return replace(record, members=tuple(members))
+
+
 def names(keys: Sequence[InstanceKey]) -> list[str]:
     """Return the host names of endpoints."""
     return [each.host for each in keys]

@@ -18,6 +18,7 @@ from services.recovery.core.advice.advise import AUTHORS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.findings import FindingKind, code_for
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
@@ -129,6 +130,10 @@ CASES = [
         (P, R1, replace(R2, read_only_write_time=START)), {K.UNPUBLISHED_WRITER: ["db2"]}, id="privileged-writes"
     ),
     pytest.param((P, R1, R2, FORMER), {K.SEVERAL_PRIMARIES: ["db9"]}, id="former-primary-came-back"),
+    pytest.param(
+        (P, replace(R1, role=Role.REPLICA, drift=(Drift(Cause.SKIPPED),)), R2), {K.DATA_DRIFT: ["db1"]}, id="drift"
+    ),
+    pytest.param((P, replace(R1, role=Role.REPLICA, drift=(Drift(Cause.FILTERED),)), R2), {}, id="intended-drift"),
     pytest.param((P, R1, R2, FENCED), {K.DETACHED: ["db9"]}, id="follows-no-server"),
     pytest.param((P, R1, DETACHED), {K.DETACHED: ["db2"]}, id="detached"),
     pytest.param((a_primary(read_only=True), R1, R2), {K.NO_WRITABLE_PRIMARY: ["db0"]}, id="read-only-primary"),

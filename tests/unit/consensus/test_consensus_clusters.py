@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from services.consensus.core.errors import Paused
 from services.consensus.core.state.clusters import MAX_FORGOTTEN, MAX_OTHER_EFFECTS, ForgottenMember
 from services.consensus.core.state.commands import (
@@ -12,6 +14,7 @@ from services.consensus.core.state.commands import (
     Closure,
     ClusterMember,
     Command,
+    Drift,
     EffectKind,
     GrantLease,
     Pause,
@@ -139,27 +142,15 @@ def test_effect_of_a_step_is_newer_than_every_version_before_it_and_stays_with_i
     assert (endpoints.count("a:3306"), len(endpoints)) == (1, MAX_OTHER_EFFECTS + 2)
 
 
-def test_origin_of_a_claim_lasts_as_long_as_the_claim() -> None:
-    group = Group(*(member(name, Role.CLAIMED, claimed_by_recovery=True) for name in "ab"))
-
-    def claimed_by_recovery() -> list[str]:
-        return [server.server_uuid for server in group.machine.clusters.get("c1").members if server.claimed_by_recovery]
-
-    group.update(member("a", Role.CLAIMED), member("b", Role.LEFT, claimed_by_recovery=True))
-    assert claimed_by_recovery() == ["a"]
-    group.publish("b")
-    assert claimed_by_recovery() == []
-
-
 def test_errant_transactions_are_known_only_until_a_member_replicates_or_leads_again() -> None:
-    known = {"acknowledged": b"bound", "errant": b"classes", "fenced_process": 5}
+    known = {"acknowledged": b"bound", "errant": b"classes", "rewind_id": "r1"}
     group = Group(*(member(name, Role.DIVERGED, **known) for name in "abc"))
     group.update(member("a", Role.REPLICA, **known))
     group.publish("b", member("b", Role.PRIMARY, **known))
 
     members = group.machine.clusters.get("c1").members
     assert [server.server_uuid for server in members if server.acknowledged or server.errant] == ["c"]
-    assert [server.server_uuid for server in members if server.fenced_process] == ["c"]
+    assert [server.server_uuid for server in members if server.rewind_id] == ["c"]
 
 
 def test_notes_of_a_recovery_take_effect_with_its_writes_and_only_once() -> None:
@@ -199,11 +190,13 @@ def test_restore_keeps_only_the_roles_that_keep_a_server_from_taking_writes() ->
     assert set(group.roles().values()) == {"DEPOSED", "FENCED", "DIVERGED", "COPYING"}
 
 
-def test_restore_does_not_vouch_for_a_copy() -> None:
-    group = Group(member("a", Role.COPYING, uncompared_copy="clone"))
-    assert [server.uncompared_copy for server in group.machine.clusters.get("c1").members] == ["clone", ""]
-    group.machine = restored(group.machine, 2, 5_000)
-    assert [server.uncompared_copy for server in group.machine.clusters.get("c1").members] == [""]
+@pytest.mark.parametrize("published", ["p", "a"])
+def test_drift_outlasts_a_restore_and_the_next_publication(published: str) -> None:
+    drift = (Drift(1, "0-1-7"),)
+    group = Group(member("a", Role.REPLICA, drift=drift))
+    records = restored(group.machine, 2, 5_000).clusters
+    records.publish(6_000, "c1", member(published, Role.PRIMARY), (), new_epoch=True)
+    assert records.get("c1").members[0].drift == drift
 
 
 def test_acknowledgement_of_a_recovery_ends_the_back_off_of_its_server() -> None:

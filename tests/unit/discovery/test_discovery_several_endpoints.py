@@ -20,7 +20,7 @@ from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor, MariadbGtidState, ServerSettings
+from services.shared.topology.server import Flavor, ServerSettings
 from services.shared.topology.value import altered
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
 from tests.unit.discovery.watched_fleet import Watched, run_virtually
@@ -164,20 +164,6 @@ def test_mariadb_primary_that_was_first_read_at_another_endpoint_gets_its_publis
     topology.set_directory([DirectoryEntry("c", "shop", uuid("p"), 1, endpoint=key("p"))], at(4))
     take(merging, [mariadb("p")], at_s=5)
     assert topology.instances.keys() == {key("p")}
-
-
-def test_passed_writes_outlast_a_prober_but_not_their_server() -> None:
-    def probed(position: str, log_state: str, server: str = "r") -> Instance:
-        """Return the reading of a new prober, which has no earlier one."""
-        state = MariadbGtidState(position, log_state)
-        return altered(read("r", "p", of=server, flavor=Flavor.MARIADB, mariadb_gtid_state=state), server_id=2)
-
-    topology, merging = taken(probed("0-1-5", "0-1-5,0-2-6"), probed("0-1-9", "0-1-9,0-2-10"))
-    take(merging, [probed("0-1-9", "0-1-9,0-2-11")], at_s=2)
-    assert topology.instances[key("r")].passed_writes == "0-2-6"
-
-    take(merging, [probed("0-1-9", "0-1-9,0-2-11", server="x")], at_s=3)
-    assert topology.instances[key("r")].passed_writes == ""
 
 
 def test_server_that_moved_is_known_under_its_new_endpoint_after_a_while() -> None:

@@ -486,45 +486,6 @@ def test_second_loss_is_kept_apart_from_gtids_that_were_used_again() -> None:
     assert (setback.earlier_gtid_set, setback.earlier_process) == (f"{uuid('p')}:8-10", 2)
 
 
-@pytest.mark.parametrize(
-    ("flavor", "read_s", "uptime_s", "count", "at_start", "is_unaffected"),
-    [
-        pytest.param(Flavor.MYSQL, 58, 100, 7, 0, True, id="read without them"),
-        pytest.param(Flavor.MYSQL, 50, 100, 7, 0, False, id="read while the old process may have run"),
-        pytest.param(Flavor.MYSQL, 58, 100, 8, 0, False, id="read with one of their GTIDs"),
-        pytest.param(Flavor.MYSQL, 59, 1, 12, 7, False, id="may have started with a relay log"),
-        pytest.param(Flavor.MARIADB, 59, 1, 12, 7, True, id="started without them"),
-        pytest.param(Flavor.MARIADB, 59, 1, 12, 8, False, id="started with one"),
-        pytest.param(Flavor.MARIADB, 59, 9, 12, 7, False, id="started while the old process may have run"),
-    ],
-)
-def test_replica_is_unaffected_by_a_setback(
-    flavor: Flavor, read_s: int, uptime_s: int, count: int, at_start: int, is_unaffected: bool
-) -> None:
-    def read(server: Instance, at_s: int, uptime_s: int, file: int, count: int, at_start: int = 0) -> Instance:
-        prefix = "0-1-" if flavor is Flavor.MARIADB else f"{uuid('p')}:1-"
-        return replace(
-            running(server, at_s, uptime_s, file, count),
-            flavor=flavor,
-            server_id=1 if server is P else 2,
-            executed_gtid_set=f"{prefix}{count}",
-            restart_gtid_set=f"{prefix}{at_start}" if at_start else None,
-            channels=tuple(replace(one, gtid_positioning=True, received_gtid_set="") for one in server.channels),
-        )
-
-    def unaffected_after(replica: Instance, at_s: int) -> tuple[str, ...]:
-        topology.apply(result(replica, at_s=at_s))
-        topology.apply(result(read(P, at_s + 10, at_s - 45, 3, 12, 7), at_s=at_s + 10))
-        setback = topology.instances[P.key].setback
-        assert setback is not None
-        return setback.unaffected
-
-    topology = topology_of(read(P, 0, 100, 2, 10), read(R1, 0, 100, 2, 7))
-    expected = (R1.server_uuid,) * is_unaffected
-    assert unaffected_after(read(R1, read_s, uptime_s, 3, count, at_start), read_s) == expected
-    assert unaffected_after(read(R1, read_s + 20, uptime_s + 20, 3, 12, at_start), read_s + 20) == expected
-
-
 @pytest.mark.parametrize(("first", "at_start"), [("0-1-8", 7), ("0-1-11", 10), ("7-9-8", 12), ("", 12)])
 def test_first_transaction_after_a_restart_shows_where_the_applier_has_continued(first: str, at_start: int) -> None:
     replica = replace(R1, server_id=2, mariadb_gtid_state=MariadbGtidState(replica_position="0-1-12"))

@@ -13,6 +13,7 @@ from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanR
 from services.recovery.core.model.step import StepKind
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.instance import Downtime, PromotionRule
 from services.shared.topology.server import GreyState, MariadbGtidState, WriteProbeState
 from tests.support.recovery.topologies import (
@@ -88,7 +89,7 @@ def test_replica_that_was_below_filters_comes_last_and_hands_over_only_later_tra
 ) -> None:
     moved, complete = replica("a", 110, settings=filtered(), promotion_rule=PREFER), replica("b", settings=filtered())
     record = record_of(primary(), complete, moved)
-    marked = replace(record.members[-1], filtered=True, filtered_until=until)
+    marked = record.members[-1].with_drift(Drift(Cause.FILTERED, until))
     cluster = cluster_of(record=replace(record, members=(*record.members[:-1], marked)))
     made = planned(primary(), moved, complete, cluster=cluster)
     assert (made.successor, not made.loss.gtid_set) == (key("b"), is_donor)

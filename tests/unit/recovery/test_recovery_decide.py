@@ -15,7 +15,6 @@ from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.record import (
     Closure,
     ClusterRecord,
-    CopyMethod,
     MemberRecord,
     Pause,
     ReplacedPrimary,
@@ -24,7 +23,8 @@ from services.recovery.core.cluster.record import (
 from services.recovery.core.decision import decide
 from services.recovery.core.decision.decision import Decision, Row
 from services.recovery.core.decision.declarations import resumption
-from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, as_primary, unread_identity, with_back_off
+from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
+from services.recovery.core.decision.rules import TABLES
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
@@ -33,8 +33,9 @@ from services.recovery.core.safety.durability import FOREVER
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.convert import key_to_proto
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.key import InstanceKey
@@ -49,7 +50,6 @@ from services.shared.topology.server import (
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node
 from tests.support.recovery.topologies import (
-    ACKER,
     CLUSTER,
     NOW,
     PROCESS,
@@ -65,6 +65,7 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     uuid,
+    with_facts,
 )
 
 ON: dict[str, Any] = {"io_state": ThreadState.ON}
@@ -77,9 +78,9 @@ DETACHED = replica("a", channels=())
 BY_HAND = replace(DETACHED, read_only=False, super_read_only=False)
 AHEAD = f"{gtids(100)},{A.server_uuid}:1-5"
 BRANCHED = replace(DETACHED, executed_gtid_set=AHEAD)
-UNBOUND = replace(BRANCHED, super_read_only=False, **RESTARTED)
 NO_GTIDS: dict[str, Any] = {"gtid_mode": "OFF", "executed_gtid_set": ""}
 BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
+REUSED: dict[str, Any] = {"drift": (Drift(Cause.REUSED_GTIDS),)}
 FENCE = RecoveryKind.FENCE
 
 
@@ -136,13 +137,17 @@ def test_restarted_member_that_cannot_be_compared_is_not_claimed() -> None:
 
 PROCEDURES = {
     "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")),
-    "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")),
+    "deposed, while the primary is down": (
+        (DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a"),
+    ),
     "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.FORMER_PRIMARY_RETURNS, RecoveryKind.REJOIN, "a")),
     "deposed with only read_only, while the primary is down": (
-        (DEAD, replace(DETACHED, super_read_only=False), ORPHAN), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_UNFENCED, FENCE, "a"),
+        (DEAD, replace(DETACHED, super_read_only=False), ORPHAN), Role.DEPOSED,
+        (Row.FORMER_PRIMARY_IS_UNFENCED, FENCE, "a"),
     ),
     "deposed with only read_only, while the primary is read-only": (
-        (READ_ONLY, replace(DETACHED, super_read_only=False)), Role.DEPOSED, (Row.FORMER_PRIMARY_IS_UNFENCED, FENCE, "a"),
+        (READ_ONLY, replace(DETACHED, super_read_only=False)), Role.DEPOSED,
+        (Row.FORMER_PRIMARY_IS_UNFENCED, FENCE, "a"),
     ),
     "deposed and fenced, while the primary is read-only": ((READ_ONLY, DETACHED), Role.DEPOSED, None),
     "deposed, with more": ((UP, BRANCHED), Role.DEPOSED, (Row.FORMER_PRIMARY_CANNOT_REJOIN, FENCE, "a")),
@@ -185,7 +190,8 @@ PROCEDURES = {
     ),
     "replica was read after the primary": ((replace(UP, **RESTARTED), replica("a", 101, **ON)), Role.REPLICA, None),
     "primary restarts read-only": (
-        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, (Row.RESTARTED_PRIMARY, RecoveryKind.RESTARTED_PRIMARY, "p"),
+        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA,
+        (Row.RESTARTED_PRIMARY, RecoveryKind.RESTARTED_PRIMARY, "p"),
     ),
     "its replica still follows a deposed server": (
         (replace(READ_ONLY, **RESTARTED), replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)),
@@ -266,67 +272,38 @@ def test_set_back_primary_is_not_confirmed_while_no_replica_responds() -> None:
     set_back = replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED)
     decision = decided(set_back, replace(A, reading=UNREADABLE))
     assert started(decision) == (Row.WRITABLE_AFTER_DATA_LOSS, FENCE, "p")
-    assert [(note.endpoint, note.process, note.forked) for note in decision.notes] == [(P, PROCESS, True)]
+    assert [(note.endpoint, note.process, bool(note.drift)) for note in decision.notes] == [(P, PROCESS, True)]
 
 
-def with_forks(record: ClusterRecord, *servers: Instance) -> ClusterRecord:
-    keys = {server.key for server in servers}
-    return replace(record, members=tuple(replace(member, forked=member.endpoint in keys) for member in record.members))
+def with_reused_gtids(record: ClusterRecord, server: Instance) -> ClusterRecord:
+    return with_facts(record, server, **REUSED)
 
 
-def forks(decision: Decision) -> dict[str, tuple[Role, bool]]:
-    return {member.endpoint.host: (member.role, member.forked) for member in decision.notes}
+def reused(decision: Decision) -> dict[str, tuple[Role, bool]]:
+    return {member.endpoint.host: (member.role, member.drift == REUSED["drift"]) for member in decision.notes}
 
 
-def test_fork_outlasts_replication_and_reaches_the_replicas_below() -> None:
-    record = with_forks(record_of(UP, B, diverged=A), A)
-    decision = decided(UP, A, FOLLOWER, record=record, rebuild_automatically=True)
-    assert (forks(decision), decision.procedure) == ({"b": (Role.DIVERGED, True)}, None)
+def test_reused_gtids_outlast_replication_and_reach_the_replicas_below() -> None:
+    record = with_reused_gtids(record_of(UP, B, diverged=A), A)
+    decision = decided(UP, A, FOLLOWER, record=record)
+    assert (reused(decision), decision.procedure) == ({"b": (Role.DIVERGED, True)}, None)
     assert decision.waits[-1].blocked.advice.text.startswith("back up a:3306; then `primacy server rebuild a:3306`")
 
 
 def test_server_that_has_reused_gtids_does_not_rejoin() -> None:
     setback = Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS + 60)
     decision = decided(UP, replace(DETACHED, setback=setback, **RESTARTED), role=Role.FENCED)
-    assert (forks(decision), decision.procedure) == ({"a": (Role.DIVERGED, True)}, None)
+    assert (reused(decision), decision.procedure) == ({"a": (Role.DIVERGED, True)}, None)
 
 
-def test_forked_primary_that_stays_passes_the_fork_to_all_others() -> None:
+def test_primary_that_stays_with_reused_gtids_passes_its_drift_to_all_others() -> None:
     settled = replace(UP, setback=Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS))
     assert not decided(settled, A, B).notes
-    decision = decided(settled, A, replace(B, reading=UNREADABLE), record=with_forks(record_of(UP, A, B), UP))
-    assert forks(decision) == {"p": (Role.PRIMARY, False), "a": (Role.DIVERGED, True), "b": (Role.DIVERGED, True)}
+    decision = decided(settled, A, replace(B, reading=UNREADABLE), record=with_reused_gtids(record_of(UP, A, B), UP))
+    assert reused(decision) == {"p": (Role.PRIMARY, False), "a": (Role.DIVERGED, True), "b": (Role.DIVERGED, True)}
 
 
 LOST = Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS)
-SPARING = replace(UP, setback=replace(LOST, unaffected=(A.server_uuid,)))
-SUSPECTED: dict[str, Any] = {"forked": True, "forked_by": PROCESS}
-
-
-@pytest.mark.parametrize(("role", "forked_by"), [(Role.REPLICA, PROCESS), (Role.DIVERGED, 0)])
-def test_mark_names_the_setback_if_that_is_its_only_reason(role: Role, forked_by: int) -> None:
-    decision = decided(replace(UP, setback=LOST), A, record=recorded(role, p={"forked": True}))
-    assert [note.forked_by for note in decision.notes if note.forked] == [forked_by]
-
-
-@pytest.mark.parametrize(
-    ("server", "facts"),
-    [
-        pytest.param(replace(UP, setback=LOST), {"a": SUSPECTED}, id="no proof"),
-        pytest.param(SPARING, {"a": {"forked": True}}, id="another reason"),
-        pytest.param(SPARING, {"a": {**SUSPECTED, "forked_by": PROCESS - 60}}, id="an earlier setback"),
-        pytest.param(SPARING, {"a": SUSPECTED, "p": {"forked": True}}, id="the primary may still be replaced"),
-    ],
-)
-def test_mark_stays(server: Instance, facts: dict[str, Any]) -> None:
-    assert "a" not in forks(decided(server, A, record=recorded(Role.DIVERGED, **facts)))
-
-
-@pytest.mark.parametrize(("file", "is_marked"), [("binlog.000002", False), ("binlog.000003", True)])
-def test_connection_to_an_ended_process_counts_as_cut_off(file: str, is_marked: bool) -> None:
-    restarted = replace(UP, setback=LOST, binlog_position=BinlogPosition("binlog.000003", 4))
-    behind = replica("a", 90, read_position=BinlogPosition(file, 4), **ON)
-    assert ("a" in forks(decided(restarted, behind, record=recorded(p={"forked": True})))) is is_marked
 
 
 @pytest.mark.parametrize(
@@ -348,14 +325,14 @@ def test_setback_is_settled_by_a_confirmation(confirmed: int, set_back: int, run
 def test_resumption_does_not_revive_a_settled_setback() -> None:
     compared, record = replace(A, setback=LOST), record_of(UP, A)
     resumed = replace(record, members=resumption(record, (UP, compared)).update.notes)
-    assert not any(note.forked for note in decided(UP, compared, record=resumed).notes)
+    assert not any(note.drift for note in decided(UP, compared, record=resumed).notes)
 
 
 @pytest.mark.parametrize(("confirmed", "is_marked"), [(PROCESS, False), (PROCESS - 60, True)])
 def test_second_loss_does_not_revive_a_settled_setback(confirmed: int, is_marked: bool) -> None:
     second = Setback(NOW, f"{uuid(1)}:101", False, PROCESS + 60, False, LOST.gtid_set, LOST.process)
     decision = decided(replace(READ_ONLY, setback=second, **RESTARTED), A, record=recorded(p={"process": confirmed}))
-    assert any(note.forked for note in decision.notes) is is_marked
+    assert any(note.drift for note in decision.notes) is is_marked
 
 
 def test_rival_stops_a_failover() -> None:
@@ -386,12 +363,6 @@ def test_second_writer_is_reported_unless_the_open_procedure_has_made_it(running
         node = node_with(UP, BY_HAND, record=recorded(role))
         node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
         assert [wait.row for wait in node.app.decisions.decision_for(CLUSTER).waits] == rows
-
-
-def test_writable_primary_is_owed_writes_until_it_is_reopened_unless_that_is_not_allowed() -> None:
-    assert not decided(UP, A, record=OWED).notes
-    held = decided(UP, A, record=replace(OWED, pause=Pause("ada", "test", None)))
-    assert ([member.owes_writes for member in held.notes], held.waits) == ([False], [])
 
 
 @pytest.mark.parametrize(("read_after_s", "is_replaced"), [(-1, True), (1, False)])
@@ -481,7 +452,7 @@ def test_unsynced_primary_waits_for_a_silent_replica_after_any_restart_if_the_lo
         (Row.WRITABLE_AFTER_DATA_LOSS, FENCE, "p"),
     )
     decision = decided(restarted, silent, B, loss_rule=loss_rule)
-    assert [note.unverified for note in decision.notes] == [True] * (sync_binlog != 1 and not waits)
+    assert [bool(note.drift) for note in decision.notes] == [True] * (sync_binlog != 1 and not waits)
     if decision.notes:
         record = record_of(UP, A, B)
         members = tuple(decision.notes[0] if member.endpoint == A.key else member for member in record.members)
@@ -493,91 +464,11 @@ def test_unsynced_primary_waits_for_a_silent_replica_after_any_restart_if_the_lo
 
 
 UNFLUSHED = ServerSettings(sync_binlog=0, flush_log_at_commit=1)
-UNVERIFIED: dict[str, Any] = {"unverified": True, "unverified_after": gtids(100)}
+MISSED: dict[str, Any] = {"drift": (Drift(Cause.MISSED_RESTART),)}
 
 
-@pytest.mark.parametrize(
-    ("restarted", "before", "kept"),
-    [
-        pytest.param(replace(UP, restart_gtid_set=gtids(98)), {}, gtids(98), id="its start was read"),
-        pytest.param(READ_ONLY, {}, gtids(100), id="it has not written since"),
-        pytest.param(UP, {}, "", id="it may have written since"),
-        pytest.param(READ_ONLY, {**UNVERIFIED, "unverified_after": gtids(90)}, gtids(90), id="second restart"),
-    ],
-)
-def test_silent_replica_is_unverified_before_an_unflushed_primary_continues(
-    restarted: Instance, before: dict[str, Any], kept: str
-) -> None:
-    record, restarted = recorded(a=before), replace(restarted, settings=UNFLUSHED, **RESTARTED)
-    decision = decided(restarted, replace(A, reading=UNREADABLE), record=record)
-    member = next(member for member in (*decision.notes, *record.members) if member.endpoint == A.key)
-    assert (member.unverified, member.unverified_after) == (True, kept)
-    assert (decision.procedure is not None) is bool(before)
-
-
-@pytest.mark.parametrize(
-    ("flavor", "last", "is_connected", "at_start", "expected"),
-    [
-        pytest.param("mysql", 100, True, None, (False, False), id="nothing more"),
-        pytest.param("mysql", 101, False, None, (False, True), id="more, and cut off"),
-        pytest.param("mysql", 105, True, None, (True, False), id="reconnected"),
-        pytest.param("mysql", 105, True, 101, (False, True), id="started with more"),
-        pytest.param("mysql", 105, True, 100, (True, False), id="its relay log is not known"),
-        pytest.param("mariadb", 105, True, 101, (False, True), id="MariaDB has started with more"),
-        pytest.param("mariadb", 105, True, 100, (False, False), id="MariaDB has started without more"),
-    ],
-)
-def test_unverified_member_is_compared_at_its_return(
-    flavor: str, last: int, is_connected: bool, at_start: int | None, expected: tuple[bool, bool]
-) -> None:
-    new_primary, new_replica, up_to = (
-        (primary, replica, gtids) if flavor == "mysql" else (mariadb_primary, mariadb_replica, "0-1-{}".format)
-    )
-    current = replace(new_primary(reading=READ), executed_gtid_set=up_to(110), uptime=timedelta(minutes=1))
-    returned = new_replica("a", last, **(ON if is_connected else {}))
-    if at_start is not None:
-        returned = replace(returned, restart_gtid_set=up_to(at_start), uptime=timedelta(seconds=5))
-    record = record_of(current, returned)
-    marked = {**UNVERIFIED, "unverified_after": up_to(100)}
-    members = (replace(member, **marked) if member.endpoint == A.key else member for member in record.members)
-    (note,) = decided(current, returned, record=replace(record, members=tuple(members))).notes
-    assert ((note.unverified, note.forked), note.unverified_after) == (expected, "")
-
-
-@pytest.mark.parametrize(
-    ("file", "io_state", "process", "is_forked"),
-    [
-        pytest.param("binlog.000007", ThreadState.CONNECTING, PROCESS, True, id="cut off before the primary"),
-        pytest.param("binlog.000008", ThreadState.CONNECTING, PROCESS, False, id="it had reconnected"),
-        pytest.param("binlog.000009", ThreadState.CONNECTING, PROCESS, False, id="past the last reading"),
-        pytest.param("binlog.000007", ThreadState.ON, PROCESS, False, id="it is catching up"),
-        pytest.param("binlog.000007", ThreadState.CONNECTING, PROCESS + 60, False, id="the primary was not confirmed"),
-        pytest.param("archive.000007", ThreadState.CONNECTING, PROCESS, False, id="another log"),
-        pytest.param(None, ThreadState.CONNECTING, PROCESS, False, id="its position is not known"),
-    ],
-)
-def test_unverified_member_is_compared_with_the_last_reading_of_a_silent_primary(
-    file: str | None, io_state: ThreadState, process: int, is_forked: bool
-) -> None:
-    silent = replace(
-        DEAD, process=process, executed_gtid_set=gtids(110), binlog_position=BinlogPosition("binlog.000008", 900)
-    )
-    returned = replica("a", 101, io_state=io_state)
-    channel = replace(returned.channels[0], read_position=None if file is None else BinlogPosition(file, 400))
-    (note,) = decided(silent, replace(returned, channels=(channel,)), record=recorded(a=UNVERIFIED)).notes
-    assert (note.role, note.forked) == (Role.DIVERGED if is_forked else Role.REPLICA, is_forked)
-    # No later reading may be compared: by then it can have new transactions under the same GTIDs.
-    assert (note.unverified, note.unverified_after) == (not is_forked, "")
-
-
-def test_promotion_of_an_unverified_member_makes_the_others_unverified() -> None:
-    notes = decided(UP, A, record=recorded(p={"unverified": True}, a=UNVERIFIED)).notes
-    marks = {note.endpoint.host: (note.unverified, note.unverified_after) for note in notes}
-    assert marks == {"p": (False, ""), "a": (True, "")}
-
-
-def test_unverified_member_with_more_replaces_a_primary_that_has_not_continued() -> None:
-    decision = decided(replace(READ_ONLY, **RESTARTED), replica("a", 101), record=recorded(a=UNVERIFIED))
+def test_member_with_drift_and_more_replaces_a_primary_that_has_not_continued() -> None:
+    decision = decided(replace(READ_ONLY, **RESTARTED), replica("a", 101), record=recorded(a=MISSED))
     assert started(decision) == (Row.PRIMARY_LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p")
 
 
@@ -685,14 +576,16 @@ def test_publication(servers: tuple[Instance, ...], more: dict[str, Any], expect
 
 
 OWED = recorded(p={"owes_writes": True})
-IN_DOUBT = recorded(Role.CLAIMED, a={"claimed_by_recovery": True})
 WRITTEN_TO = replace(READ_ONLY, executed_gtid_set=gtids(102), **RESTARTED)
 DEMOTED = replace(READ_ONLY, channels=replica("p", source=A.key, io_state=ThreadState.OFF).channels)
 REORDERED = mariadb_primary(reading=READ, mariadb_gtid_state=MariadbGtidState("", "0-1-101,0-7-102"))
 PREDECESSOR = mariadb_replica("a", server_id=7, executed_gtid_set="0-7-102", **ON)
 DEAD_REPLICA = Finding(CLUSTER, "shop", A.key, FindingKind.DEAD_INTERMEDIATE, actionable=True)
 SWITCHED = replace(record_of(UP, A, B), former=(ReplacedPrimary(A.key, A.server_uuid, 1),))
-WAITING = replace(UP, semi_sync=replace(SEMI_SYNC, clients=0))
+REWOUND = {"drift": (Drift(Cause.REWOUND, "0-99-101"),)}
+UNCONFIRMED = recorded(a={"process": 0, "last_process": PROCESS})
+WAS_PRIMARY = replace(UNCONFIRMED, former=SWITCHED.former)
+WRITABLE = replace(A, read_only=False, super_read_only=False)
 COPIES = {"rebuild_automatically": True}
 UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
 TIMED_OUT = replica("a", sql_state=ThreadState.OFF, sql_errno=1205, **ON)
@@ -713,7 +606,6 @@ WAITED = AcknowledgedTransactions(
     AcknowledgedState.BOUNDED, gtids(100), UNTIL_ACKNOWLEDGED, log_position=BinlogPosition("binlog.000001", 4)
 )
 STARTING: dict[str, Any] = {"record": recorded(Role.DEPOSED, a={"acknowledged": WAITED}), "tail": f"{A.server_uuid}:1"}
-COPIED = {"uncompared_copy": CopyMethod.CLONE}
 WAS_STRICT: dict[str, Any] = {
     "durability": Durability.STRICT,
     "remembered": DurabilityState(cluster_id=CLUSTER, primary=key_to_proto(P), wait_count=1, strict=True),
@@ -735,12 +627,12 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "its rewind is not checked, and it is attached by hand": (
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
-        {"record": recorded(Role.FENCED, a={"rewound": "0-99-101"})}, Row.SEVERE_DRIFT, {"a": Role.DIVERGED},
+        {"record": recorded(Role.FENCED, a=REWOUND)}, Row.SEVERE_DRIFT, {"a": Role.DIVERGED},
     ),
     "the same, before its fence, in a cluster that is only watched": (
         (mariadb_primary(reading=READ), mariadb_replica("a", **ON)),
-        {"record": recorded(Role.DEPOSED, a={"rewound": "0-99-101"}), "mode": Mode.OBSERVE},
-        Row.ATTACHED_UNCHECKED, {"a": Role.DIVERGED},
+        {"record": recorded(Role.DEPOSED, a=REWOUND), "mode": Mode.OBSERVE},
+        Row.SEVERE_DRIFT, {},
     ),
     "crashed primary is about to start": ((UP, CRASHED), STARTING, Row.REWIND, RecoveryKind.REWIND),
     "the same, but the cluster is only watched": ((UP, CRASHED), {**STARTING, "mode": Mode.OBSERVE}, Row.REWIND, {}),
@@ -768,20 +660,14 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), A),
         {"record": recorded(p={"position": gtids(101)})}, Row.BINARY_LOG_WAS_RESET, {"p": Role.PRIMARY},
     ),
-    "a fence may still arrive": ((UP, A), {"record": OWED}, Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY),
-    "the same, in a cluster that is only watched": (
-        (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.ROLLBACK_IS_NEEDLESS, {"p": Role.PRIMARY},
+    "a primary works after a failed rollback": (
+        (UP, A), {"record": OWED}, Row.ROLLBACK_IS_NEEDLESS, {"p": Role.PRIMARY},
     ),
     "a former primary that an operator had made writable restarts writable": (
-        (UP, replace(A, read_only=False, super_read_only=False, **RESTARTED)),
-        {"record": replace(recorded(a={"process": 0, "last_process": A.process}), former=SWITCHED.former)},
-        Row.WRITABLE_AGAIN, FENCE,
+        (UP, replace(WRITABLE, **RESTARTED)), {"record": WAS_PRIMARY}, Row.FORMER_PRIMARY_STARTS_WRITABLE, FENCE,
     ),
     "privileged clients write to a former primary": (
         (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.READ_ONLY_IS_BYPASSED, FENCE,
-    ),
-    "the same, after it has lost its channel": (
-        (UP, replace(BRANCHED, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.RIVAL_BYPASSED, FENCE,
     ),
     "a former primary refuses its replica": (
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": SWITCHED},
@@ -792,23 +678,12 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         Row.SOURCE_LACKS_LOGS, RecoveryKind.REJOIN,
     ),
     "a replica restarts without its channel": (
-        (UP, replace(DETACHED, **RESTARTED)), {}, Row.CHANNEL_LOST, RecoveryKind.REJOIN,
-    ),
-    "the same, after an operator has removed it": (
         (UP, replace(DETACHED, **RESTARTED)), {"record": recorded(a={"stop_cause": StopCause.LASTING})},
-        Row.REPLICA_IS_READ, {"a": Role.REPLICA},
-    ),
-    "the same, without transactions that it had": (
-        (UP, replace(DETACHED, setback=Setback(NOW, f"{uuid(1)}:101", of_replica=True), **RESTARTED)), {},
         Row.REPLICA_IS_READ, {"a": Role.REPLICA},
     ),
     "the primary restarts as a replica in another cluster": (
         (replace(READ_ONLY, channels=replica("p", source=key("q"), **ON).channels, cluster_id="other", **RESTARTED), A),
         {}, Row.RESTORED_INTO_ANOTHER_CLUSTER, {},
-    ),
-    "commits wait for the replica of a former primary": (
-        (WAITING, replace(A, reading=UNREADABLE), replace(FOLLOWER, semi_sync=ACKER)),
-        {"record": SWITCHED, "durability": Durability.STRICT}, Row.AWAITED, RecoveryKind.REJOIN,
     ),
     "only a deposed server is left": ((DEAD, DETACHED), {"role": Role.DEPOSED}, Row.NO_REPLICA_LEFT, {}),
     "primary has lost what a silent replica may have": (
@@ -826,17 +701,13 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         {"record": recorded(Role.CLAIMED, p={"owes_writes": True})}, Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY,
     ),
     "a promotion in doubt takes effect": (
-        (READ_ONLY, BY_HAND), {"record": IN_DOUBT}, Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY,
-    ),
-    "the same, after further writes": ((WRITTEN_TO, BY_HAND), {"record": IN_DOUBT}, Row.PROMOTION_UNDONE, FENCE),
-    "the same, after a writable start": (
-        (READ_ONLY, replace(BY_HAND, **RESTARTED)), {"record": IN_DOUBT}, Row.PROMOTION_RESTARTED, FENCE,
+        (READ_ONLY, BY_HAND), {"role": Role.CLAIMED}, Row.FAILOVER_BY_SQL, RecoveryKind.DEAD_PRIMARY,
     ),
     "the same, once it is undone": (
-        (WRITTEN_TO, DETACHED), {"record": IN_DOUBT}, Row.SPLIT_BRAIN_HAS_ENDED, RecoveryKind.RESTARTED_PRIMARY,
+        (WRITTEN_TO, DETACHED), {"role": Role.CLAIMED}, Row.SPLIT_BRAIN_HAS_ENDED, RecoveryKind.RESTARTED_PRIMARY,
     ),
     "the same, if it has taken writes": (
-        (WRITTEN_TO, BRANCHED), {"record": IN_DOUBT}, Row.SPLIT_BRAIN_IN_AN_OUTAGE, {"a": Role.RIVAL},
+        (WRITTEN_TO, BRANCHED), {"role": Role.CLAIMED}, Row.SPLIT_BRAIN_IN_AN_OUTAGE, {"a": Role.RIVAL},
     ),
     "a fence has begun after its rollback": (
         (replace(UP, settings=ServerSettings(offline_mode=True)), A), {"record": OWED},
@@ -847,7 +718,8 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.REJOIN_IS_REFUSED, RecoveryKind.REBUILD),
     "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.AUTOMATIC_REBUILD, RecoveryKind.REBUILD),
     "diverged by what no client saw": (
-        (UP, BRANCHED), {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
+        (UP, BRANCHED), {"record": UNSEEN, "rebuild_unacknowledged": True},
+        Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
     ),
     "the same, by default": ((UP, BRANCHED), {"record": UNSEEN}, Row.NEEDS_REBUILD, {}),
     "the same, with a later write": (
@@ -859,79 +731,23 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "its applier has timed out": ((UP, TIMED_OUT), {}, Row.STOPPED_REPLICA, RecoveryKind.STOPPED_REPLICA),
     "its source is back": ((JUST_STARTED, PAUSING), {}, Row.SOURCE_IS_BACK, RecoveryKind.STOPPED_REPLICA),
-    "forked, and attached": (
-        (UP, A), {"record": recorded(Role.DIVERGED, a={"forked": True}), **COPIES}, Row.NEEDS_BACKUP, {},
+    "has reused GTIDs, and is attached": (
+        (UP, A), {"record": recorded(Role.DIVERGED, a=REUSED), **COPIES}, Row.AUTOMATIC_REBUILD, {},
     ),
-    "follows a forked replica": (
-        (UP, A, FOLLOWER), {"record": with_forks(record_of(UP, B, diverged=A), A)},
-        Row.FORK_RECEIVED, {"b": Role.DIVERGED},
+    "follows a replica with reused GTIDs": (
+        (UP, A, FOLLOWER), {"record": with_reused_gtids(record_of(UP, B, diverged=A), A)},
+        Row.SEVERE_DRIFT, {"b": Role.DIVERGED},
     ),
-    "forked primary stays": (
-        (UP, A), {"record": recorded(p={"forked": True})}, Row.FORK_STAYS, {"p": Role.PRIMARY, "a": Role.DIVERGED},
-    ),
-    "forked primary stays beside a replica that never had what it has lost": (
-        (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), replica("a")),
-        {"record": recorded(p={"forked": True})}, Row.FORK_ACCEPTED, {"p": Role.PRIMARY},
+    "primary stays with reused GTIDs": (
+        (UP, A), {"record": recorded(p=REUSED)}, Row.SEVERE_DRIFT, {"p": Role.PRIMARY, "a": Role.DIVERGED},
     ),
     "silent while the primary returns without its tail": (
         (replace(READ_ONLY, setback=Setback(NOW, f"{uuid(1)}:101"), **RESTARTED), replace(A, reading=UNREADABLE), B),
         {}, Row.MISSED_A_DATA_LOSS, {"a": Role.DIVERGED},
     ),
-    "marked, and has reconnected without what the primary has lost": (
-        (SPARING, A), {"record": recorded(Role.DIVERGED, a=SUSPECTED)}, Row.FORK_REFUTED, {"a": Role.FENCED},
-    ),
-    "the same, but an operator has stopped it": (
-        (SPARING, replica("a", io_state=ThreadState.OFF, sql_state=ThreadState.OFF)),
-        {"record": recorded(Role.DIVERGED, a={**SUSPECTED, "stop_cause": StopCause.LASTING})},
-        Row.FORK_REFUTED, {"a": Role.REPLICA},
-    ),
-    "primary has lost what a silent replica that has skipped a write may have": (
-        (replace(READ_ONLY, **RESTARTED), replace(A, reading=UNREADABLE)),
-        {"record": recorded(Role.DIVERGED, p={"position": gtids(101)}, a={"skipped": "0-1-32"})},
-        Row.REPLICA_MAY_HAVE_MORE, {},
-    ),
-    "primary has skipped a write": (
-        (UP, A), {"record": recorded(p={"skipped": "0-1-32"}), **COPIES},
-        Row.SKIP_COMPARED, {"p": Role.PRIMARY, "a": Role.DIVERGED},
-    ),
-    "has written past a write of the primary": (
-        (REORDERED, replace(PREDECESSOR, channels=(), mariadb_gtid_state=MariadbGtidState("0-1-99", "0-1-99,0-7-102"))),
-        {"record": recorded(Role.RIVAL)}, Row.WRITTEN_PAST, {"a": Role.RIVAL},
-    ),
-    "has skipped a write of the primary, and replicates": (
-        (UP, A), {"record": recorded(a={"skipped": "0-1-32"})}, Row.SKIPPED, {"a": Role.DIVERGED},
-    ),
     "silent while a primary that does not flush restarts": (
         (replace(UP, settings=UNFLUSHED, **RESTARTED), replace(A, reading=UNREADABLE)), {},
         Row.MISSED_A_RESTART, {"p": Role.PRIMARY, "a": Role.REPLICA},
-    ),
-    "the same, and returns with more": (
-        (UP, replica("a", 101)), {"record": recorded(a=UNVERIFIED)}, Row.RETURN_COMPARED, {"a": Role.DIVERGED},
-    ),
-    "the same, and is refused later": (
-        (UP, replica("a", 101, io_errno=1236)), {"record": recorded(a={"unverified": True})},
-        Row.RETURN_REFUSED, {"a": Role.DIVERGED},
-    ),
-    "unverified member has become the primary": (
-        (UP, A), {"record": recorded(p={"unverified": True})},
-        Row.DOUBT_PASSED_ON, {"p": Role.PRIMARY, "a": Role.REPLICA},
-    ),
-    "restarts with only read_only after its fence": (
-        (UP, UNBOUND), {"record": recorded(Role.DIVERGED, a={"fenced_process": PROCESS})}, Row.FENCE_ENDED, FENCE,
-    ),
-    "its rebuild was interrupted after the copy": (
-        (UP, DETACHED), {"record": recorded(Role.COPYING, a=COPIED)}, Row.COPY_COMPLETE, RecoveryKind.REJOIN,
-    ),
-    "the same, from a donor that had more than the primary": (
-        (UP, replace(replica("a", 101), channels=())), {"record": recorded(Role.COPYING, a=COPIED)},
-        Row.NEEDS_REBUILD, {},
-    ),
-    "the same, and it has skipped a write since": (
-        (UP, DETACHED), {"record": recorded(Role.COPYING, a={**COPIED, "skipped": "0-1-32"})}, Row.NEEDS_REBUILD, {},
-    ),
-    "the same, and a primary that does not flush restarts": (
-        (replace(UP, settings=UNFLUSHED, **RESTARTED), DETACHED), {"record": recorded(Role.COPYING, a=COPIED)},
-        Row.COPY_OUTDATED, {"p": Role.PRIMARY, "a": Role.COPYING},
     ),
     "durability differs": ((UP, A), {"durability_differs": True}, Row.RECONCILIATION, RecoveryKind.RECONCILE),
 }  # fmt: skip
@@ -944,37 +760,6 @@ def test_row_leads_to_a_procedure_or_to_notes(
     decision = decided(*servers, **more)
     assert row in decision.rows
     assert (decision.procedure.kind if decision.procedure else roles(decision)) == expected
-
-
-@pytest.mark.parametrize(
-    ("server", "fenced_process"),
-    [
-        pytest.param(UNBOUND, UNBOUND.process, id="lifted by hand"),
-        pytest.param(UNBOUND, 0, id="never fenced"),
-        pytest.param(replace(UNBOUND, super_read_only=True), PROCESS, id="starts with super_read_only"),
-    ],
-)
-def test_fence_is_repeated_only_if_a_restart_has_ended_it(server: Instance, fenced_process: int) -> None:
-    assert not decided(UP, server, record=recorded(Role.DIVERGED, a={"fenced_process": fenced_process})).procedure
-
-
-@pytest.mark.parametrize(("rejoining", "fences"), [(A, []), (B, [A.key])], ids=["its own", "another"])
-def test_fence_is_repeated_beside_a_rejoin_of_another_server(rejoining: Instance, fences: list[InstanceKey]) -> None:
-    node = node_with(UP, UNBOUND, record=recorded(Role.FENCED, a={"fenced_process": PROCESS}))
-    running = Recovery("r", RecoveryKind.REJOIN, CLUSTER, rejoining.key, successor=P)
-    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
-    assert node.app.decisions.decision_for(CLUSTER).fences == fences
-
-
-def test_promotion_is_undone_without_a_comparison_and_not_while_its_recovery_runs() -> None:
-    node = node_with(WRITTEN_TO, BY_HAND, record=IN_DOUBT)
-    fence = node.app.decisions.decision_for(CLUSTER).procedure
-    assert fence is not None
-    assert (fence.server, fence.target) == (A.key, None)
-
-    running = Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, successor=A.key)
-    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
-    assert not node.app.decisions.decision_for(CLUSTER).fences
 
 
 @pytest.mark.parametrize(
@@ -1002,38 +787,6 @@ def test_stopped_replica_waits_for_its_source_the_policy_and_the_end_of_a_pause(
     assert not decided(DEAD, TIMED_OUT).procedure
     assert not decided(UP, replace(TIMED_OUT, errant_gtid_set=f"{A.server_uuid}:1")).procedure
     assert not decided(UP, replace(TIMED_OUT, errant_gtid_unknown_reason="never read")).procedure
-
-
-@pytest.mark.parametrize(
-    ("skipped", "expected"),
-    [
-        ("0-1-32", (Role.FENCED, False, "")),
-        ("0-1-32,0-2-40", (Role.DIVERGED, False, "0-2-40")),
-        ("0-2-40", (Role.DIVERGED, True, "0-2-40")),
-    ],
-)
-def test_members_are_compared_with_a_primary_that_has_skipped_a_write(skipped: str, expected: object) -> None:
-    record = recorded(Role.DIVERGED, p={"skipped": "0-1-32"}, a={"skipped": skipped})
-    assert as_primary(record, A).skipped == skipped
-    decision = decided(UP, A, record=record, rebuild_automatically=True)
-    marks = {note.endpoint.host: (note.role, note.forked, note.skipped) for note in decision.notes}
-    assert (marks, decision.procedure) == ({"p": (Role.PRIMARY, False, ""), "a": expected}, None)
-
-
-def test_mark_of_filters_reaches_the_replicas_below_and_outlasts_a_move() -> None:
-    def marks(decision: Decision) -> dict[str, tuple[bool, str]]:
-        return {note.endpoint.host: (note.filtered, note.filtered_until) for note in decision.notes}
-
-    partial = replica("a", settings=ChannelSettings(filters=ReplicationFilters(do_databases=("shop",))), **ON)
-    assert marks(decided(UP, partial, FOLLOWER)) == {"a": (True, ""), "b": (True, "")}
-    moved, record = (
-        replica("a", settings=ChannelSettings(filters=ReplicationFilters()), **ON),
-        recorded(a={"filtered": True}),
-    )
-    assert marks(decided(UP, moved, record=record)) == {"a": (True, gtids(100))}
-    assert not as_primary(record, moved).filtered
-    too_long = replace(moved, executed_gtid_set=",".join(f"{uuid(number)}:1" for number in range(1000, 1500)))
-    assert all(not note.filtered_until for note in decided(UP, too_long, record=record).notes)
 
 
 def decided_during_rebuild(deposed: Instance) -> Decision:
@@ -1068,6 +821,105 @@ def test_fence_of_the_primary_cancels_a_procedure_that_relies_on_it(running: Rec
     assert (decision.cancels_repairs, decision.fences) == (([P], []) if is_cancelled else ([], [P]))
 
 
+FOREIGN = replace(UP, channels=replica("p", source=key("q"), **ON).channels, cluster_id="other", **RESTARTED)
+UNCOMPARED = replace(
+    UP, uptime=timedelta(), reading=replace(READ, last_checked_time=NOW, last_seen_time=NOW), **RESTARTED
+)
+"""It has started after the last probe of its replica, so the record does not accept its restart yet."""
+OTHER_A = replace(DETACHED, server_uuid=uuid(77))
+DEPOSED, LEFT, DIVERGED = ({"role": role} for role in (Role.DEPOSED, Role.LEFT, Role.DIVERGED))
+WATCHED, NO_REJOIN = {"mode": Mode.OBSERVE}, {"rejoin_automatically": False}
+NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] = {
+    Row.RESTARTED_PRIMARY: {"it is writable": ((UNCOMPARED, A), {})},
+    Row.RESTORED_INTO_ANOTHER_CLUSTER: {
+        "it takes writes": ((FOREIGN, replica("a", 101)), {"record": recorded(p={"position": gtids(101)})})
+    },
+    Row.RESTART_WITHOUT_SEMI_SYNC: {
+        "it is read-only": ((replace(WITHOUT_WAIT, read_only=True), A), WAS_STRICT),
+        "durability is not strict": ((UNCOMPARED, A), {}),
+    },
+    Row.UNFINISHED_ROLLBACK: {
+        "an operator has made it read-only": ((READ_ONLY, A), {}),
+        "its read_only was not read": ((replace(UP, read_only=None), A), {"record": OWED}),
+    },
+    Row.WRITABLE_CO_PRIMARY: {
+        "it is the only writer": ((replace(WRITABLE_PAIR[0], read_only=True), WRITABLE_PAIR[1]), {})
+    },
+    Row.FORMER_PRIMARY_IS_UNFENCED: {"its rejoin fences it": ((UP, replace(DETACHED, super_read_only=False)), DEPOSED)},
+    Row.REPLICA_STARTS_WRITABLE: {"it is read-only": ((UP, replace(DETACHED, **RESTARTED)), {"role": Role.CLAIMED})},
+    Row.FORMER_PRIMARY_STARTS_WRITABLE: {
+        "it has not restarted": ((UP, WRITABLE), {"record": WAS_PRIMARY}),
+        "it never was the primary": ((UP, replace(WRITABLE, **RESTARTED)), {"record": UNCONFIRMED}),
+        "it is read-only": (
+            (UP, replace(DETACHED, **RESTARTED)),
+            {"record": with_facts(WAS_PRIMARY, A, role=Role.RIVAL)},
+        ),
+    },
+    Row.READ_ONLY_IS_BYPASSED: {"it never was the primary": ((UP, replace(A, read_only_write_time=NOW)), {})},
+    Row.FORMER_PRIMARY_RETURNS: {
+        "it is writable": ((UP, BY_HAND), DEPOSED),
+        "the policy forbids it": ((UP, DETACHED), {**DEPOSED, **NO_REJOIN}),
+    },
+    Row.FORMER_PRIMARY_CANNOT_REJOIN: {"it is writable": ((UP, BY_HAND), DEPOSED)},
+    Row.SOURCE_IS_BACK: {
+        "the policy forbids it": ((JUST_STARTED, PAUSING), {"start_stopped_replication": False}),
+        "it has errant transactions": ((JUST_STARTED, replace(PAUSING, errant_gtid_set=f"{A.server_uuid}:1")), {}),
+    },
+    Row.REWIND: {
+        "it is not starting": ((UP, CRASHED), {**STARTING, "tail": ""}),
+        "the policy forbids it": ((UP, CRASHED), {**STARTING, "rewind": False}),
+    },
+    Row.LEFT_BEHIND: {"the policy forbids it": ((UP, DETACHED), {**LEFT, **NO_REJOIN})},
+    Row.REJOIN_IS_REFUSED: {
+        "the policy forbids it": ((UP, BRANCHED), LEFT),
+        "it can rejoin": ((UP, DETACHED), {**LEFT, **COPIES}),
+    },
+    Row.AUTOMATIC_REBUILD: {"it is writable": ((UP, BY_HAND), {**DIVERGED, **COPIES})},
+    Row.NEEDS_REBUILD: {"it is writable": ((UP, BY_HAND), DIVERGED)},
+    Row.REINSTALLED_FORMER_PRIMARY: {
+        "it never was the primary": ((UP, OTHER_A), DIVERGED),
+        "the new server has a source": ((UP, replace(OTHER_A, channels=FOREIGN.channels, cluster_id="other")), DEPOSED),
+    },
+    Row.SWITCHOVER_BY_SQL: {
+        "its commits do not wait": (
+            (replace(READ_ONLY, channels=FOLLOWER.channels), replace(BY_HAND, semi_sync=WITHOUT_WAIT.semi_sync)),
+            WAS_STRICT,
+        ),
+    },
+    Row.PROMOTED_BY_ANOTHER_TOOL: {"a replica has stayed": ((DEAD, BY_HAND, FOLLOWER, replica("c")), WATCHED)},
+    Row.TWO_WRITERS: {"it is read-only": ((UP, DETACHED), {"role": Role.CLAIMED})},
+    Row.RESTARTED_WITH_WRITES: {"it has none": ((UP, replace(DETACHED, **RESTARTED)), LEFT)},
+    Row.ATTACHED_BY_ANOTHER_TOOL: {
+        "primacy compares it itself": ((UP, A), DEPOSED),
+        "it is detached": ((UP, DETACHED), {**DEPOSED, **WATCHED}),
+    },
+    Row.SOURCE_LACKS_LOGS: {
+        "it replicates": ((UP, A, FOLLOWER), {}),
+        "its source is the primary": ((UP, replica("a", io_state=ThreadState.OFF, io_errno=1236)), {}),
+    },
+    Row.PRIMARY_IS_READ: {"it is read-only": ((READ_ONLY, A), {"record": recorded(p={"process": 0})})},
+    Row.BINARY_LOG_WAS_RESET: {
+        "it is read-only": (
+            (replace(READ_ONLY, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), A),
+            {"record": recorded(p={"position": gtids(101)})},
+        ),
+    },
+}
+
+
+@pytest.mark.parametrize(("row", "unless"), [(row, name) for row, cases in NEAR_MISSES.items() for name in cases])
+def test_row_needs_each_of_its_conditions(row: Row, unless: str) -> None:
+    servers, more = NEAR_MISSES[row][unless]
+    decision = decided(*servers, **more)
+    assert decision != Decision(), "the decision has ended with an error"
+    assert row not in decision.rows
+
+
+def test_detached_mariadb_member_that_has_written_past_the_primary_has_drift() -> None:
+    rival = replace(PREDECESSOR, channels=(), mariadb_gtid_state=MariadbGtidState("0-1-99", "0-1-99,0-7-102"))
+    assert [note.drift for note in decided(REORDERED, rival, role=Role.RIVAL).notes] == [(Drift(Cause.SKIPPED),)]
+
+
 def test_every_row_is_matched_by_a_case() -> None:
     decisions = [
         *(decided(*servers, role=role) for servers, role, _ in (*PROCEDURES.values(), *NOTES.values())),
@@ -1080,9 +932,7 @@ def test_every_row_is_matched_by_a_case() -> None:
 
 
 def test_every_row_names_one_rule_in_the_order_of_the_tables() -> None:
-    rules: list[decide.Rule[Any]] = [*decide.PUBLICATIONS, *decide.NOTES]
-    rules += [*decide.WRITERS, *decide.OF_PRIMARY, *decide.REPAIRS]
-    assert [*(rule.row for rule in rules), Row.RECONCILIATION] == list(Row)  # Reconciliations follow the tables.
+    assert [*(rule.row for table in TABLES for rule in table.rules), Row.RECONCILIATION] == list(Row)
 
 
 def failed(kind: RecoveryKind, times: int, **facts: Any) -> MemberRecord:
@@ -1151,7 +1001,7 @@ def test_failed_reopening_does_not_cancel_what_is_owed() -> None:
         "failures": 1,
         "next_try_time": utc_now() + timedelta(hours=1),
     }
-    decision = decided(UP, A, record=recorded(p={"owes_writes": True, **pause}))
+    decision = decided(READ_ONLY, A, record=recorded(p={"owes_writes": True, **pause}))
     assert all(note.owes_writes for note in decision.notes)
     assert [wait.blocked.blocker for wait in decision.waits] == [BlockerKind.LAST_ATTEMPT_FAILED]
 

@@ -212,12 +212,6 @@ def test_healthy_minute_begins_again_after_a_problem_beside_an_awaited_member(is
     assert since >= end_time
 
 
-def test_adoption_of_a_member_that_has_skipped_a_write_is_a_loss() -> None:
-    members = (replace(member, skipped="0-9-32") if member.endpoint == A.key else member for member in record().members)
-    declaration = adoption(replace(record(), members=tuple(members)), [READ_ONLY, PROMOTED, B], PROMOTED)
-    assert declaration.loss.state is LossState.UNKNOWN
-
-
 def test_former_primary_that_allows_anonymous_transactions_counts_as_not_compared() -> None:
     resumed = resumption(record(), [replace(READ_ONLY, gtid_mode="ON_PERMISSIVE"), PROMOTED, B])
     assert resumed.abandoned == {READ_ONLY.key: ""}

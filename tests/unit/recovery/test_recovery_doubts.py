@@ -26,6 +26,7 @@ from services.recovery.core.safety.loss import actual_loss, corrected, with_actu
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.role import Role
 from services.shared.topology.server import MariadbGtidState, ServerSettings
@@ -46,20 +47,20 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     uuid,
+    with_facts,
 )
 
 A, B = replica("a"), replica("b")
 PROMOTED = replace(A, channels=(), read_only=False)
 LAST = f"{uuid(1)}:101"
-MARKS = pytest.mark.parametrize(
-    "mark", [{"filtered": True}, {"skipped": "0-1-7"}, {"forked": True}, {"unverified": True}], ids=str
+FILTERED, SKIPPED, REUSED_GTIDS, MISSED_RESTART = (
+    {"drift": (Drift(cause),)} for cause in (Cause.FILTERED, Cause.SKIPPED, Cause.REUSED_GTIDS, Cause.MISSED_RESTART)
 )
+MARKS = pytest.mark.parametrize("mark", [FILTERED, SKIPPED, REUSED_GTIDS, MISSED_RESTART])
 
 
-def marked(server: Instance, **mark: Any) -> ClusterRecord:
-    record = record_of(primary(), A, B)
-    members = (replace(member, **mark) if member.endpoint == server.key else member for member in record.members)
-    return replace(record, members=tuple(members))
+def marked(server: Instance, **facts: Any) -> ClusterRecord:
+    return with_facts(record_of(primary(), A, B), server, **facts)
 
 
 def stored(kind: RecoveryKind, loss: Loss, extra: ExtraTransactions | None = None) -> Recovery:
@@ -75,7 +76,7 @@ def failover_to_a(record: ClusterRecord) -> Recovery:
 
 @pytest.mark.parametrize(
     ("mark", "is_known"),
-    [({}, True), ({"filtered": True}, False), ({"skipped": "0-1-7"}, False), ({"unverified": True}, False)],
+    [({}, True), (FILTERED, False), (SKIPPED, False), (MISSED_RESTART, False)],
 )
 class TestOldPrimaryReturns:
     def test_without_more(self, mark: dict[str, Any], is_known: bool) -> None:
@@ -116,10 +117,12 @@ def test_adoption_of_a_marked_member_has_an_unknown_loss(mark: dict[str, Any], l
     assert not lost_nothing(promotion, [promotion, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
 
 
-@pytest.mark.parametrize(("forked", "state"), [(False, LossState.PROVEN_NONE), (True, LossState.UNKNOWN)])
-def test_adoption_in_place_of_a_forked_primary_has_an_unknown_loss(forked: bool, state: LossState) -> None:
+@pytest.mark.parametrize(("has_reused", "state"), [(False, LossState.PROVEN_NONE), (True, LossState.UNKNOWN)])
+def test_adoption_in_place_of_a_primary_with_reused_gtids_has_an_unknown_loss(
+    has_reused: bool, state: LossState
+) -> None:
     old = primary(reading=READ, read_only=True, executed_gtid_set=gtids(100))
-    assert adoption(marked(old, forked=forked), [old, PROMOTED], PROMOTED).loss.state is state
+    assert adoption(marked(old, **(REUSED_GTIDS if has_reused else {})), [old, PROMOTED], PROMOTED).loss.state is state
 
 
 @pytest.mark.parametrize(
@@ -135,7 +138,7 @@ def test_filtered_replica_is_not_chosen_by_making_it_writable(
     writer: Instance, other: Instance, automatic: bool, is_promoted: bool
 ) -> None:
     unfiltered = replace(other.channels[0], settings=ChannelSettings(filters=ReplicationFilters()))
-    cluster = cluster_of(primary(), writer, replace(other, channels=(unfiltered,)), record=marked(A, filtered=True))
+    cluster = cluster_of(primary(), writer, replace(other, channels=(unfiltered,)), record=marked(A, **FILTERED))
     situation = Situation(cluster, P, NOW, target=A.key, automatic=automatic)
     plan = plan_adoption(replace(situation, made_writable=frozenset({A.key})))
     assert plan is not None
@@ -144,14 +147,8 @@ def test_filtered_replica_is_not_chosen_by_making_it_writable(
         assert plan_failover(situation).successor is None
 
 
-def test_unverified_member_is_the_last_choice_of_a_failover() -> None:
-    for unverified, other in ((A, B), (B, A)):
-        plan = planned(primary(), A, B, cluster=cluster_of(record=marked(unverified, unverified=True)))
-        assert plan.successor == other.key
-
-
-def test_unverified_member_keeps_its_mark_when_it_is_published() -> None:
-    assert notes_of_publication(marked(A, unverified=True), [PROMOTED, B], PROMOTED)[0].unverified
+def test_member_keeps_its_drift_when_it_is_published() -> None:
+    assert notes_of_publication(marked(A, **MISSED_RESTART), [PROMOTED, B], PROMOTED)[0].drift
 
 
 def test_reopening_of_a_primary_that_has_lost_data_proves_nothing() -> None:
@@ -180,11 +177,11 @@ def test_loss_names_the_rival_that_had_its_transactions() -> None:
 
 def test_filtered_member_is_the_last_choice_for_the_primary_of_a_standby() -> None:
     assert tops_of(marked(A), [A, B]) == [A, B]
-    assert tops_of(marked(A, filtered=True), [A, B]) == [B, A]
+    assert tops_of(marked(A, **FILTERED), [A, B]) == [B, A]
 
 
-def test_failover_away_from_a_forked_primary_keeps_an_unknown_loss() -> None:
-    failover = failover_to_a(marked(primary(), forked=True))
+def test_failover_away_from_a_primary_with_reused_gtids_keeps_an_unknown_loss() -> None:
+    failover = failover_to_a(marked(primary(), **REUSED_GTIDS))
     assert corrected(failover.loss, Loss(LossState.BOUNDED, LAST)).state is LossState.UNKNOWN
     assert not lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
 
@@ -194,12 +191,14 @@ def comparison(former: Instance, current: Instance, record: ClusterRecord) -> Lo
     return actual_loss(RECOVERY, fence, current, cluster_of(former, current, record=record))[0]
 
 
-@pytest.mark.parametrize(("last", "forked", "is_intact"), [(100, False, True), (90, False, False), (100, True, False)])
+@pytest.mark.parametrize(
+    ("last", "has_reused", "is_intact"), [(100, False, True), (90, False, False), (100, True, False)]
+)
 def test_comparison_with_a_former_primary_that_has_lost_data_proves_nothing(
-    last: int, forked: bool, is_intact: bool
+    last: int, has_reused: bool, is_intact: bool
 ) -> None:
     former, failover = primary(reading=READ, executed_gtid_set=gtids(last)), failover_to_a(marked(A))
-    loss = comparison(former, PROMOTED, marked(former, forked=forked))
+    loss = comparison(former, PROMOTED, marked(former, **(REUSED_GTIDS if has_reused else {})))
     assert loss.state is (LossState.PROVEN_NONE if is_intact else LossState.UNKNOWN)
     assert lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
 
@@ -276,13 +275,11 @@ def test_mariadb_member_that_has_lost_all_its_data_is_rejoined_only_by_request(
 
 
 def test_filtered_member_cannot_become_the_primary_of_a_standby() -> None:
-    with pytest.raises(DeclarationRefused, match="has replicated through some"):
-        standby(marked(A, filtered=True), "shop", [primary(reading=READ), B], [A], "dr", None)
+    with pytest.raises(DeclarationRefused, match="filters have excluded"):
+        standby(marked(A, **FILTERED), "shop", [primary(reading=READ), B], [A], "dr", None)
 
 
-@pytest.mark.parametrize(
-    "mark", [{"skipped": "0-1-7"}, {"forked": True}, {"has_privileged_clients": True}, {"unverified": True}], ids=str
-)
+@pytest.mark.parametrize("mark", [SKIPPED, REUSED_GTIDS, {"has_privileged_clients": True}, MISSED_RESTART])
 @pytest.mark.parametrize("is_diverged", [False, True])
 def test_member_keeps_its_marks_in_a_standby(mark: dict[str, Any], is_diverged: bool) -> None:
     top = replace(A, channels=(), executed_gtid_set=gtids(101)) if is_diverged else A

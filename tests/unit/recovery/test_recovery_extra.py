@@ -17,13 +17,11 @@ from services.shared.mysql.extra_transactions import (
     Unknown,
     compare,
     lost_own,
-    passed_writes,
-    skipped_writes,
 )
 from services.shared.mysql.gtid import MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.server import MariadbGtidState
-from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, replica, uuid
+from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, uuid
 
 U = uuid(1)
 EXTRA = MysqlGtidSet.parse(f"{U}:96-105")
@@ -158,31 +156,3 @@ def test_own_transactions_that_a_server_has_lost_are_named() -> None:
     state = MariadbGtidState("0-1-100", "0-1-100,0-2-120")
     assert lost_own(mariadb("0-1-95", MariadbGtidState("", "0-1-95")), mariadb("0-2-120", state)) == "0-1-96-100"
     assert not lost_own(mariadb("0-1-100", MariadbGtidState("", "0-1-100")), mariadb("0-2-120", state))
-
-
-@pytest.mark.parametrize(
-    ("states", "skipped"),
-    [
-        pytest.param([("0-1-5", "0-1-5,0-2-6"), ("0-1-9", "0-1-9,0-2-10")], "0-2-6", id="before and after the last"),
-        pytest.param([("0-1-9", "0-1-9,0-2-10"), ("0-1-9", "0-1-9,0-2-11")], "", id="only after the last"),
-        pytest.param(
-            [("0-1-5", "0-1-5,0-2-6"), ("0-1-9", "0-1-9,0-2-10"), ("0-1-9", "0-1-9,0-2-11")],
-            "0-2-6",
-            id="and a further one",
-        ),
-        pytest.param([("0-1-5", "0-1-5,0-2-1"), ("0-1-9", "0-1-9,0-2-10")], "", id="as an earlier primary"),
-    ],
-)
-def test_last_write_of_a_replica_hides_no_skipped_one(states: list[tuple[str, str]], skipped: str) -> None:
-    successor = replace(mariadb(""), server_id=2, channels=replica("a").channels)
-    for state in (MariadbGtidState(*texts) for texts in states):
-        successor = replace(successor, mariadb_gtid_state=state, passed_writes=passed_writes(successor, state))
-    former = mariadb("0-1-9", MariadbGtidState("0-2-1", "0-2-1,0-1-9"))
-    other = replace(mariadb("0-1-9", MariadbGtidState("0-1-9", "0-2-1,0-1-9")), server_id=3)
-
-    assert skipped_writes(other, successor, former) == skipped
-
-
-def test_co_primary_passes_none_of_the_writes_that_come_back_to_it() -> None:
-    before = replace(mariadb("", MariadbGtidState("0-2-6", "0-2-6")), server_id=2, channels=replica("a").channels)
-    assert not passed_writes(before, MariadbGtidState("0-2-7", "0-2-7"))

@@ -28,6 +28,7 @@ from services.recovery.core.steps.sequences import NOT_YET_KNOWN
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState, Upstream
 from services.shared.topology.convert import key_to_proto
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.instance import Instance, PromotionRule, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
@@ -48,6 +49,7 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     uuid,
+    with_facts,
 )
 
 
@@ -392,8 +394,7 @@ def test_replica_with_filters_is_not_promoted_beside_a_server_with_all_rows(
 
 
 FULLER = replica("b", 110, channels=())
-FORKED = recorded(deposed=FULLER)["record"]
-FORKED = replace(FORKED, members=tuple(replace(member, forked=member.endpoint == B) for member in FORKED.members))
+INCOMPARABLE = with_facts(recorded(deposed=FULLER)["record"], FULLER, drift=(Drift(Cause.REUSED_GTIDS),))
 FORMER_PRIMARIES: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "it has more": ([replica("a"), FULLER], REPLACED, True),
     "it has diverged": ([replica("a"), FULLER], recorded(diverged=FULLER), True),
@@ -401,7 +402,7 @@ FORMER_PRIMARIES: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "an operator has asked": ([replica("a"), FULLER], {**REPLACED, "automatic": False}, False),
     "it does not respond": ([replica("a"), silent(FULLER)], REPLACED, False),
     "it has a channel": ([replica("a"), replica("b", 110, source=A)], REPLACED, False),
-    "it is forked": ([replica("a"), FULLER], {"record": FORKED}, False),
+    "it has reused GTIDs": ([replica("a"), FULLER], {"record": INCOMPARABLE}, False),
     "its copy is incomplete": ([replica("a"), FULLER], recorded(copying=FULLER), False),
 }
 
@@ -536,7 +537,7 @@ SETBACKS: dict[str, tuple[Instance, Instance, bool]] = {
     "it receives from the new process": (SET_BACK, FED, False),
     "it has none of the lost ones": (SET_BACK, replica("a", 90), False),
     "it is silent": (SET_BACK, silent(replica("a", 92)), False),
-    "it is forked itself": (SET_BACK, replica("a", 92, setback=REUSED, process=PROCESS + 1), False),
+    "it has reused GTIDs itself": (SET_BACK, replica("a", 92, setback=REUSED, process=PROCESS + 1), False),
     "no setback": (replace(SET_BACK, setback=None), replica("a", 92), False),
     "the lost ones are not known": (replace(SET_BACK, setback=replace(REUSED, gtid_set="?")), replica("a", 92), False),
 }

@@ -147,7 +147,7 @@ def test_successor_with_filters_has_the_gtids_of_what_it_leaves_out_and_so_prove
     settings = ChannelSettings(filters=ReplicationFilters(ignore_databases=("audit",)))
     found = loss(primary(), replica("a", 110, settings=settings), fenced=gtids(110))
     assert found.state is LossState.UNKNOWN
-    assert "filters have excluded some changes" in found.proof
+    assert "filters have excluded changes" in found.proof
 
 
 def test_former_primary_that_some_accounts_can_still_write_to_proves_nothing() -> None:

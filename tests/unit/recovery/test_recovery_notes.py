@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.cluster.record import CopyMethod, MemberRecord
-from services.recovery.core.decision.notes import notes_of_end, notes_of_steps
+from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.decision.notes import notes_of_end
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
@@ -18,7 +18,7 @@ from services.recovery.core.steps.demote import demote_step
 from services.recovery.core.steps.freeze import FreezeCommand, freeze_steps
 from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.steps.promote import promote_step
-from services.recovery.core.steps.rebuild import CompareCommand, FaultyCopy
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import (
     CLUSTER,
@@ -64,17 +64,6 @@ def test_what_a_rollback_owes(kind: RecoveryKind, steps: tuple[Step, ...], expec
     assert (members[P].owes_writes, members[A.key].role) == expected
 
 
-@pytest.mark.parametrize("is_read_only", [True, False], ids=["promotion", "adoption"])
-def test_claim_is_that_of_the_recovery_only_if_the_server_was_read_only(is_read_only: bool) -> None:
-    cluster = cluster_of(UP, replace(A, read_only=is_read_only), record=record_of(UP, A))
-    run = Run(Recovery("r", FAILOVER, CLUSTER, P), cluster, timedelta(seconds=1))
-    run.snapshot = cluster.snapshot
-
-    (note,) = notes_of_steps(run, [replace(PROMOTE, state=StepState.RUNNING)])
-
-    assert (note.role, note.claimed_by_recovery) == (Role.CLAIMED, is_read_only)
-
-
 @pytest.mark.parametrize(
     ("kind", "is_written", "was_known", "expected"),
     [
@@ -100,28 +89,20 @@ def test_privileged_clients_are_recorded_until_a_rebuild(
 
 
 COPY = Step(0, StepKind.COPY, A.key, subject="backup", state=StepState.DONE)
-COMPARISON = CompareCommand(Step(0, StepKind.COMPARE, A.key))
-PASSED = COMPARISON.ended(StepResult(0, StepState.DONE), NOW)
-PREVENTED = COMPARISON.ended(StepResult(0, StepState.FAILED, error="the donor does not respond"), NOW)
-FAULTY = COMPARISON.ended(FaultyCopy(0, StepState.FAILED, error="a table is missing"), NOW)
+PASSED = Step(0, StepKind.COMPARE, A.key, state=StepState.DONE)
 
-COPIES: dict[str, tuple[tuple[Step, ...], tuple[Role, CopyMethod | None, bool]]] = {
-    "interrupted": ((replace(COPY, state=StepState.FAILED),), (Role.COPYING, None, True)),
-    "not begun": ((replace(COPY, state=StepState.SKIPPED),), (Role.COPYING, CopyMethod.CLONE, True)),
-    "complete": ((COPY,), (Role.COPYING, CopyMethod.HOOK, False)),
-    "its comparison was prevented": ((COPY, PREVENTED), (Role.COPYING, CopyMethod.HOOK, False)),
-    "faulty": ((COPY, FAULTY), (Role.COPYING, None, True)),
-    "compared": ((COPY, PASSED), (Role.LEFT, None, False)),
-    "the earlier copy is faulty": ((FAULTY,), (Role.COPYING, None, True)),
-    "a mark since the earlier copy stays": ((PASSED,), (Role.LEFT, None, True)),
+COPIES: dict[str, tuple[tuple[Step, ...], tuple[Role, bool]]] = {
+    "interrupted": ((replace(COPY, state=StepState.FAILED),), (Role.COPYING, True)),
+    "not begun": ((replace(COPY, state=StepState.SKIPPED),), (Role.COPYING, True)),
+    "complete": ((COPY,), (Role.COPYING, True)),
+    "faulty": ((COPY, replace(PASSED, state=StepState.FAILED)), (Role.COPYING, True)),
+    "compared": ((COPY, PASSED), (Role.LEFT, False)),
 }
 
 
 @pytest.mark.parametrize(("steps", "expected"), COPIES.values(), ids=COPIES)
-def test_record_shows_how_far_a_copy_is(
-    steps: tuple[Step, ...], expected: tuple[Role, CopyMethod | None, bool]
-) -> None:
-    copied = MemberRecord(A.server_uuid, A.key, Role.COPYING, unverified=True, uncompared_copy=CopyMethod.CLONE)
+def test_only_a_compared_copy_ends_drift(steps: tuple[Step, ...], expected: tuple[Role, bool]) -> None:
+    copied = MemberRecord(A.server_uuid, A.key, Role.COPYING, drift=(Drift(Cause.SKIPPED),))
     record = replace(record_of(UP), members=(*record_of(UP).members, copied))
     cluster = cluster_of(UP, A, record=record)
     recovery = Recovery("r", RecoveryKind.REBUILD, CLUSTER, A.key, state=RecoveryState.FAILED, successor=P, steps=steps)
@@ -130,7 +111,7 @@ def test_record_shows_how_far_a_copy_is(
 
     (note,) = notes_of_end(record, run)
 
-    assert (note.role, note.uncompared_copy, note.unverified) == expected
+    assert (note.role, bool(note.drift)) == expected
 
 
 def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:

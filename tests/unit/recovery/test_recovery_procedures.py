@@ -15,7 +15,6 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
-from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
 from services.recovery.core.procedures.planning import plan_recovery
@@ -24,7 +23,7 @@ from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule, Policy
-from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import MariadbGtidState
@@ -335,44 +334,6 @@ def test_start_that_would_delete_the_only_copy_on_mariadb_is_refused(sql_state: 
 def test_privileged_writes_on_a_mariadb_replica_are_stopped_and_do_not_cost_the_failover() -> None:
     written = replace(with_local_writes(100, 100), read_only_write_time=NOW)
     assert planned(mariadb_primary(), written, mariadb_replica("b", 100)).successor == key("b")
-
-
-def with_skipped_write(server: Instance, *replicas: Instance) -> Cluster:
-    """Return a cluster in whose record this replica has skipped a write."""
-    record = record_of(primary(), *replicas, diverged=server)
-    members = (
-        replace(member, skipped="0-9-32") if member.endpoint == server.key else member for member in record.members
-    )
-    return cluster_of(record=replace(record, members=tuple(members)))
-
-
-def test_replica_that_has_skipped_a_write_is_no_donor_of_a_rebuild() -> None:
-    servers = primary(reading=READ), live("a", settings=ChannelSettings(filters=ReplicationFilters())), live("b")
-    for cluster, donor in ((cluster_of(), key("a")), (with_skipped_write(*servers[1:]), P)):
-        plan = planned(*servers, cluster=cluster, kind=RecoveryKind.REBUILD, failed=key("b"), target=P)
-        assert [step.source for step in plan.steps if step.kind is StepKind.COPY] == [donor]
-
-
-def test_failover_to_a_replica_that_has_skipped_a_write_comes_last_and_states_the_loss() -> None:
-    preferred, behind = mariadb_replica("a", promotion_rule=PromotionRule.PREFER), mariadb_replica("b", 90)
-    cluster = with_skipped_write(preferred, behind)
-    assert planned(mariadb_primary(), preferred, behind, cluster=cluster).successor == behind.key
-    loss = planned(mariadb_primary(), preferred, cluster=cluster).loss
-    assert (loss.state, "has skipped 0-9-32" in loss.proof) == (LossState.UNKNOWN, True)
-
-
-@pytest.mark.parametrize(("position", "successor"), [(20, "a"), (40, "b")])
-def test_replica_that_has_skipped_a_write_is_donor_only_for_one_that_has_it(position: int, successor: str) -> None:
-    donor, behind = mariadb_replica("a"), mariadb_replica("b", position)
-    plan = planned(mariadb_primary(), donor, behind, cluster=with_skipped_write(donor, behind))
-    assert (plan.successor, "has skipped 0-9-32" in plan.loss.proof) == (key(successor), successor == "a")
-
-
-def test_switchover_to_a_replica_that_has_skipped_a_write_needs_force() -> None:
-    servers, cluster = (primary(reading=READ), live("a")), with_skipped_write(live("a"))
-    assert "would be lost" in planned(*servers, cluster=cluster, kind=RecoveryKind.SWITCHOVER).refusal_reason
-    forced = planned(*servers, cluster=cluster, kind=RecoveryKind.SWITCHOVER, force=True)
-    assert (forced.successor, forced.loss.state) == (key("a"), LossState.UNKNOWN)
 
 
 def test_refused_adoption_names_what_the_promoted_replica_lacks() -> None:

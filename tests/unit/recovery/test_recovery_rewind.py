@@ -17,15 +17,13 @@ from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS
 from services.recovery.controller import with_agents
 from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.classify import needs_row_check
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.drift import needs_row_check
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
-from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Run
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
@@ -38,7 +36,8 @@ from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -52,7 +51,6 @@ from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
     PROCESS,
-    READ,
     SEMI_SYNC,
     UNREADABLE,
     P,
@@ -61,7 +59,6 @@ from tests.support.recovery.topologies import (
     mariadb_primary,
     mariadb_replica,
     primary,
-    record_of,
     replica,
     snapshot,
     uuid,
@@ -124,7 +121,7 @@ OBJECTIONS: dict[str, dict[str, Any]] = {
     "has not proven by semi-sync": {"acknowledged": replace(BOUND, until_time=None)},
     "not proven by semi-sync": {"acknowledged": replace(BOUND, log_position=None)},
     "may have timed out": {"acknowledged": replace(BOUND, until_time=NOW)},
-    "history is not known": {"forked": True},
+    "history is not known": {"drift": (Drift(Cause.REUSED_GTIDS),)},
     "not AFTER_SYNC": {"old": replace(OLD, semi_sync=replace(WAITS, wait_point="AFTER_COMMIT"))},
     "encrypted": {"old": replace(OLD, settings=replace(FLUSHES, binlog_encryption=True))},
     "flush each commit": {"old": replace(OLD, settings=replace(FLUSHES, flush_log_at_commit=2))},
@@ -141,7 +138,7 @@ OBJECTIONS: dict[str, dict[str, Any]] = {
     "only it has": {"tail": f"{uuid(1)}:100-102"},
     "that only it has": {**MARIADB, "tail": "0-1-100-102"},
     "has not named": {"tail": "?"},
-    "another rewind": {"rewound": f"{uuid(1)}:103"},
+    "another rewind": {"drift": (Drift(Cause.REWOUND, f"{uuid(1)}:103"),)},
     "does not respond": {"other": replica("b", reading=UNREADABLE), "other_role": Role.LEFT},
     "has received some": {"other": replica("b", 101, executed=100)},
     "received some of 0-1": {**MARIADB, "other": mariadb_replica("b", 101, executed=100)},
@@ -154,7 +151,7 @@ def test_in_doubt_the_tail_stays(reason: str, facts: dict[str, Any]) -> None:
 
 
 def test_only_mariadb_needs_a_check_of_its_rows_and_no_copy_does() -> None:
-    record = MemberRecord(uuid(1), P, Role.DEPOSED, rewound="0-1-101")
+    record = MemberRecord(uuid(1), P, Role.DEPOSED, drift=(Drift(Cause.REWOUND, "0-1-101"),))
     assert needs_row_check(record, mariadb_primary())
     assert needs_row_check(replace(record, role=Role.DIVERGED), mariadb_primary())
     assert not needs_row_check(record.with_data_of_primary(), mariadb_primary())
@@ -209,7 +206,7 @@ async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_
     failure: AgentFailed, is_repeated: bool
 ) -> None:
     old, agents = MARIADB["old"], FailingAgents(failure)
-    cluster = after_failover(old, MARIADB["new"], MARIADB["other"], rewound="0-1-101")
+    cluster = after_failover(old, MARIADB["new"], MARIADB["other"], drift=(Drift(Cause.REWOUND, "0-1-101"),))
     run = fence_in(cluster, loss=Loss(LossState.PROVEN_NONE))
     procedure = check_rows(run)
     (command,) = next(procedure).steps
@@ -224,23 +221,10 @@ async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_
     assert run.recovery.loss.gtid_set == ("" if is_repeated else "0-1-101")
 
 
-@pytest.mark.parametrize(("rewound", "donor"), [("", key("a")), ("0-99-101", P)])
-def test_a_member_with_an_unchecked_rewind_is_no_donor(rewound: str, donor: InstanceKey) -> None:
-    state = MariadbGtidState(binlog_state="0-1-100")
-    healthy: dict[str, Any] = {"io_state": ThreadState.ON, "mariadb_gtid_state": state}
-    a, b = (mariadb_replica(name, settings=ChannelSettings(filters=ReplicationFilters()), **healthy) for name in "ab")
-    present = mariadb_primary(reading=READ, mariadb_gtid_state=state)
-    record = record_of(present, b, diverged=a)
-    members = (replace(member, rewound=rewound) if member.endpoint == a.key else member for member in record.members)
-    cluster = Cluster(CLUSTER, replace(record, members=tuple(members)), snapshot(present, a, b))
-    plan = plan_rebuild(Situation(cluster, b.key, NOW, RecoveryKind.REBUILD, target=P, rebuild_hook="copy"))
-    assert [step.source for step in plan.steps if step.kind is StepKind.COPY] == [donor], plan.refusal_reason
-
-
-@pytest.mark.parametrize("rewound", ["", f"{uuid(1)}:101"])
-async def test_a_failed_export_names_the_saved_tail(tmp_path: Path, rewound: str) -> None:
+@pytest.mark.parametrize("rewind_id", ["", "r-1"])
+async def test_a_failed_export_names_the_saved_tail(tmp_path: Path, rewind_id: str) -> None:
     old = replace(OLD, key=InstanceKey("127.0.0.1", 1))  # No server listens there.
-    state = state_of(after_failover(old, rewound=rewound, rewind_id="r-1"))
+    state = state_of(after_failover(old, rewind_id=rewind_id))
     servicer = ExportServicer(state, FailingAgents(SILENCE), ConnectionSettings("primacy", ""), tmp_path)
     server = GrpcServer(ServiceSettings(), ERROR_DOMAIN, ERRORS, [EXPORT_SERVICE_NAME])
     export_pb2_grpc.add_ExportServiceServicer_to_server(servicer, server.grpc)
@@ -256,4 +240,4 @@ async def test_a_failed_export_names_the_saved_tail(tmp_path: Path, rewound: str
 
     refusal = parse_error(failure.value)
     assert refusal.reason == "EXPORT_FAILED"
-    assert ("`primacy server errant export 127.0.0.1:1 --saved rewound-r-1`" in refusal.message) is bool(rewound)
+    assert ("`primacy server errant export 127.0.0.1:1 --saved rewound-r-1`" in refusal.message) is bool(rewind_id)

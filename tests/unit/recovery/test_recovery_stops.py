@@ -55,7 +55,7 @@ CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "deadlock": (failed(1213), None, PASSING),
     "lock timeout of an earlier worker": (failed(3030, 1205), None, PASSING),
     "lock timeout, then a stop by hand": ({**failed(1205), **NO_RECEIVER}, PASSING, LASTING),
-    "lock timeout beside a duplicate key": (failed(1205, 1062), None, LASTING),
+    "lock timeout beside a duplicate key": (failed(1205, 1062), None, StopCause.CONFLICT),
 }
 
 

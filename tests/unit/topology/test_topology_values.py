@@ -33,6 +33,7 @@ from services.shared.topology.convert import (
     snapshot_from_proto,
     snapshot_to_proto,
 )
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.instance import (
     Downtime,
     Instance,
@@ -303,10 +304,10 @@ FULL = Instance(
     moved=True,
     truncated_log_end=BinlogPosition("binlog.000002", 4),
     restart_gtid_set="0-1-4",
-    setback=Setback(datetime(2026, 1, 1, tzinfo=UTC), "0-1-5-7", True, 7, True, "0-1-2-3", 5, ("uuid",)),
+    setback=Setback(datetime(2026, 1, 1, tzinfo=UTC), "0-1-5-7", True, 7, True, "0-1-2-3", 5),
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
-    passed_writes="0-2-3",
+    drift=(Drift(Cause.SKIPPED, "0-2-3"),),
     has_complete_log=True,
     state_before_writes="0-1-5",
     role=Role.REPLICA,

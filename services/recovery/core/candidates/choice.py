@@ -47,7 +47,7 @@ class _Cost(NamedTuple):
     """The order of outcomes: smaller is better, and each field only breaks the ties of the previous ones.
 
     Attributes:
-        is_partial: Its drift forbids a catch-up from it, so the number of its transactions says little.
+        is_partial: Its drift forbids a catch-up from it, and another replica has no drift.
         is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
         may_lack_rows: Its own drift, and that of its donor, would make the loss unknown.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
@@ -180,7 +180,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     behind = replica_set.behind(replica) if holding is not None else 0
     handling = replica_set.cluster.handling_of(replica)
     return _Cost(
-        is_partial=handling.donor is Use.NEVER,
+        is_partial=handling.donor is Use.NEVER and replica_set.has_complete,
         is_delayed=is_delayed and not replica_set.is_worth_waiting_for(replica),
         behind=0,
         may_lack_rows=(handling.hides_loss, False),

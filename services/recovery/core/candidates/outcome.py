@@ -143,6 +143,11 @@ class ReplicaSet:
         return union_all(self.flavor, self.histories.values())
 
     @cached_property
+    def has_complete(self) -> bool:
+        """Whether a direct replica is known to have the rows of all its transactions."""
+        return any(self.cluster.may_lack_rows(replica) is False for replica in self.replicas)
+
+    @cached_property
     def immovable(self) -> Mapping[InstanceKey, str]:
         """The replicas that can follow no candidate, with the reason."""
         return {replica.key: why for replica in self.replicas if (why := self._why_immovable(replica))}

@@ -21,6 +21,7 @@ from services.shared.registry.durability import NO_FALLBACK, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.drift import handling_of
+from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import REPLACED, Role
 
 # Any member.
@@ -221,6 +222,14 @@ def cannot_apply(member: Member, known: DecisionInput) -> bool:
 def was_primary(member: Member, known: DecisionInput) -> bool:
     """It was the primary in an earlier epoch."""
     return known.cluster.record is not None and member.record.server_uuid in known.cluster.record.former_uuids
+
+
+def has_new_process(member: Member, known: DecisionInput) -> bool:
+    """It has restarted since it was last read-only, and is neither the declared co-primary nor in a group."""
+    reading = member.reading
+    assert reading is not None
+    is_exempt = reading.group is not None or member.record.server_uuid == known.cluster.partner
+    return not is_exempt and match_process(reading, member.record.last_process) is ProcessMatch.OTHER
 
 
 def is_reinstalled(member: Member, _: DecisionInput) -> bool:

@@ -22,6 +22,7 @@ _REASONS: Final = {
     Row.FORMER_PRIMARY_IS_WRITABLE: "it takes writes, but has the role `{role}`",
     Row.FORMER_PRIMARY_IS_UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
     Row.REPLICA_STARTS_WRITABLE: "it is a replica, and has started writable",
+    Row.FORMER_PRIMARY_STARTS_WRITABLE: "it is a former primary, and has started writable",
     Row.READ_ONLY_IS_BYPASSED: "privileged clients still write to this former primary",
     Row.FORMER_PRIMARY_CANNOT_REJOIN: "it has the role `{role}`",
     Row.RESTART_IN_A_SPLIT_BRAIN: "it has started writable, and another member may have been promoted",
