@@ -76,6 +76,12 @@ class Records:
         entry = self._by_id.get(cluster_id)
         return [member for member in entry.members if member.endpoint == endpoint] if entry is not None else []
 
+    def has_forgotten(self, cluster_id: str, server_uuid: str) -> bool:
+        """Return whether an operator has removed a server from a cluster that still exists."""
+        entry = self._by_id.get(cluster_id)
+        forgotten = entry.forgotten if entry is not None and entry.members else ()
+        return any(server.server_uuid.lower() == server_uuid for server in forgotten)
+
     def upstreams_entry(self, server_uuid: str) -> DirectoryEntry | None:
         """Return the entry with the upstreams that a server may have.
 
@@ -282,7 +288,7 @@ class Membership:
         """Assign the members of a tree to its cluster; return the clusters whose membership changed."""
         self._depths.update(tree.depths)
         top_uuid = self._uuid_of_top(tree)
-        remembered = {key: known_id for key in tree.depths if (known_id := self._known_cluster(key))}
+        remembered = {key: known_id for key in tree.depths if (known_id := self._known_cluster(key, top_uuid))}
         cluster_id = cluster_id_of(tree.top, top_uuid, remembered, self._records)
         unread_seed = not top_uuid and len(tree.depths) == 1 and cluster_id == new_cluster_id(str(tree.top))
         if not unread_seed and (self._graph.get(tree.top) is not None or remembered):
@@ -297,11 +303,16 @@ class Membership:
                 self.enter(key, cluster_id)
         return touched
 
-    def _known_cluster(self, key: InstanceKey) -> str:
-        """Return the cluster whose record has an instance, or else its present one unless that is provisional."""
+    def _known_cluster(self, key: InstanceKey, top_uuid: str) -> str:
+        """Return the cluster whose record has an instance, or else its present one unless that is provisional.
+
+        Only a member keeps a tree in a cluster that has forgotten its topmost server.
+        """
         instance = self._graph.get(key)
         recorded = self._records.cluster_of(instance.server_uuid) if instance is not None else None
-        return recorded or ("" if key in self._provisional else self.cluster_id(key))
+        if recorded or key in self._provisional:
+            return recorded or ""
+        return "" if self._records.has_forgotten(self.cluster_id(key), top_uuid) else self.cluster_id(key)
 
     def _uuid_of_top(self, tree: Tree) -> str:
         top = self._graph.get(tree.top)

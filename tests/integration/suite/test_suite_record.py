@@ -94,6 +94,33 @@ async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path
         assert not await node.recoveries()
 
 
+async def test_forgotten_former_primary_with_a_replica_is_split_off_as_advised(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b c")
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        await operator.run("switchover shop --to {a} --reason shard")
+        await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica", "c": "replica"})
+        await operator.run("server relocate {c} --below {p}")
+        await operator.run("server replication reset {p}")
+        await operator.run("server forget {p}")
+        await fleet["p"].execute("SET GLOBAL read_only = OFF")
+        await fleet["p"].execute("CREATE DATABASE shard")
+        await suite.discover(fleet["p"])
+        await operator.await_roles("shop", {"p": "rival", "a": "primary", "b": "replica", "c": "replica"})
+
+        async def advises_split() -> bool:
+            (cluster,) = (await node.health()).clusters
+            return f"cluster split {fleet['p'].endpoint}" in cluster.story.action.partition(";")[0]
+
+        async def are_healthy() -> bool:
+            return [cluster.verdict for cluster in (await node.health()).clusters] == [health_pb2.VERDICT_HEALTHY] * 2
+
+        await eventually(advises_split, within=30, message=suite.logs)
+        await operator.run("cluster split {p} --name shard")
+        await operator.await_roles("shard", {"p": "primary", "c": "replica"})
+        await eventually(are_healthy, within=60, message=suite.logs)
+
+
 async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b c", semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:

@@ -249,9 +249,9 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     (wait,) = decision.waits
     assert (wait.row, decision.procedure) == (Row.RIVAL, None)
     assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
-    assert wait.blocked.advice.text.startswith("`primacy adopt a:3306 --accept-loss` makes it the primary, and")
-    assert "`primacy cluster split a:3306 --name NEW`" in wait.blocked.advice.text
-    assert decided(UP, BY_HAND, B).waits[0].blocked.advice.text.startswith("`primacy adopt p:3306 --accept-loss`")
+    assert "`primacy cluster split a:3306 --name NEW`" in wait.blocked.advice.options[0].text
+    assert "`primacy adopt a:3306 --accept-loss` makes it the primary, and" in wait.blocked.advice.options[1].text
+    assert "`primacy adopt p:3306 --accept-loss`" in decided(UP, BY_HAND, B).waits[0].blocked.advice.options[1].text
 
 
 def test_failed_primary_without_a_replica_names_the_member_to_adopt() -> None:

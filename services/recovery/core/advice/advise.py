@@ -84,6 +84,8 @@ def advise(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Adv
     running = known.open
     if running is not None and running.failed == server.key and (running.kind.attaches or running.counts_as_promotion):
         return Advice.of(WaitUntil("its recovery has ended"))
+    if branch := split_brain.of_branch(server, known):
+        return branch
     decisive = (wait for wait in waits if wait.is_held and _decides(wait, problem))
     return next((wait.on_leader.advice for wait in decisive), NO_ADVICE) or author(problem, server, known)
 

@@ -5,25 +5,31 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import reduce
 from operator import or_
+from typing import Final
 
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
-from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.member import Member, is_receiving
+from services.recovery.core.cluster.situation import instance_of, sources_above
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.shared.advice.advice import (
+    NO_ADVICE,
     Advice,
     by_hand,
 )
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
+
+_SPLIT_BRAIN: Final = "this is a split brain"
 
 
 def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
-    """Compare the primary with the members that contest it. The first advice keeps the best one: see `_best_first`."""
+    """Compare the primary with the members that contest it. Of the adoptions, that of the best one comes first."""
     primary, contenders = known.primary, known.cluster.contenders
     if silent := [member for member in contenders if member.is_absent]:
         if primary.reading is not None or len(silent) < len(contenders):
@@ -42,7 +48,44 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
     # A read-only rival cannot be adopted beside a writer.
     choices = [member for member in responding if member is primary or member in (writers or responding)]
     adoptions = (rehearsed.adoption(known, member) for member in _best_first(choices, known))
+    branches = [rival.reading for rival in contenders if rival.reading and _may_be_new_cluster(rival.reading, known)]
+    if branches:
+        splits = (_separation(top, known) for top in branches)
+        return reason, reduce(or_, (*splits, *(adoption.when(_SPLIT_BRAIN) for adoption in adoptions)))
     return reason, reduce(or_, (*adoptions, *(Advice.of(advised.split(rival.key)) for rival in contenders)))
+
+
+def of_branch(server: Instance, known: DecisionInput) -> Advice:
+    """Return the choice for a server that may be in use in a new cluster, as its primary or below it; else nothing."""
+    cluster = known.cluster
+    chain = (instance_of(cluster.snapshot, key) for key in (server.key, *sources_above(cluster.snapshot, server.key)))
+    top = next((source for source in chain if _may_be_new_cluster(source, known)), None)
+    if top is None:
+        return NO_ADVICE
+    if cluster.role_of(top.key) is not None:
+        return of_rivals(known)[1]
+    demotion = rehearsed.allowed(known, top.key, Advice.of(advised.read_only(top.key, on=True)))
+    return _separation(top, known) | demotion.when(_SPLIT_BRAIN)
+
+
+def _may_be_new_cluster(server: Instance, known: DecisionInput) -> bool:
+    """Return whether a rival, or a server outside the record, is writable while the primary has stayed in service."""
+    cluster = known.cluster
+    if not server.writable or is_receiving(server) or server.group or server.cluster_id != cluster.cluster_id:
+        return False
+    is_undecided = cluster.role_of(server.key) in (Role.CLAIMED, Role.RIVAL, None)
+    return is_undecided and cluster.is_led and not known.primary.has_restarted
+
+
+def _separation(top: Instance, known: DecisionInput) -> Advice:
+    """Return how a branch becomes a cluster. This comes first, because every other choice discards writes."""
+    advice = Advice.of(advised.split(top.key))
+    if top.sources:
+        reset = advised.reset_replication(top.key).that("detaches it", gives_up=rehearsed.CHANNEL)
+        advice = rehearsed.change(known, ChangeRequest(ChangeKind.RESET_REPLICA, top.key), reset)
+        if known.cluster.role_of(top.key) is not None:  # A forgotten server may need no split once it is detached.
+            advice = advice.then(advised.split(top.key))
+    return advice.when(f"{top.key} was separated on purpose")
 
 
 def _rivalry(rival: Member, primary: Member) -> str:

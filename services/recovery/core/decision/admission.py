@@ -43,9 +43,17 @@ def _role_of_new(server: Instance, record: ClusterRecord, known: DecisionInput) 
     other = known.other_record(server.server_uuid)
     if other is not None and other.role is Role.PRIMARY:
         return None
+    if other is None and server.server_uuid in record.forgotten and _leads_members(server, known.cluster):
+        return Role.RIVAL  # Only an operator can tell a new cluster from a split brain.
     if other is not None or server.server_uuid in record.forgotten:
         return Role.REPLICA if known.cluster.is_current(server) and server.replicating else None
     return Role.REPLICA if server.sources or server.group is not None else None
+
+
+def _leads_members(server: Instance, cluster: Cluster) -> bool:
+    """Return whether a server is writable beside the primary, has no channel, and is the source of a member."""
+    is_writer = cluster.is_current(server) and server.leads and not server.channels_in_use and server.group is None
+    return is_writer and cluster.is_led and any(server.key in member.sources for member in cluster.others)
 
 
 def _placed(member: Member, cluster: Cluster) -> MemberRecord:
