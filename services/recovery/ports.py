@@ -196,7 +196,7 @@ class Routers(Protocol):
     def exist(self, cluster_id: str) -> bool:
         """Return whether a cluster may have a router that can confirm a new primary."""
 
-    async def obstacles(
+    async def refusals(
         self, cluster_id: str, primary: InstanceKey, successor: InstanceKey, hooks: Hooks, within: timedelta
     ) -> list[Condition]:
         """Ask them now; return why applications would have no writer after a switchover with these hooks."""

@@ -57,7 +57,7 @@ def _is_mariadb(scenario: Scenario) -> bool:
 _OF_THE_JUDGE: Final = (
     Mutant(
         "lossless-accepts-unknown",
-        f"{_CORE}.candidates.eligibility:loss_veto",
+        f"{_CORE}.candidates.eligibility:loss_refusal",
         "loss.state is not LossState.PROVEN_NONE",
         "loss.state is LossState.BOUNDED",
     ),
@@ -108,7 +108,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "bounded-rule-accepts-unknown-loss",
-        f"{_CORE}.candidates.eligibility:loss_veto",
+        f"{_CORE}.candidates.eligibility:loss_refusal",
         "is LossState.UNKNOWN:",
         "is LossState.UNKNOWN and loss.gtid_set:",
     ),

@@ -329,7 +329,7 @@ class _Logins:
     def __init__(self, node: RecoveryNode) -> None:
         self._node = node
         self.problems: Mapping[str, Condition] = {}
-        self.rebuild_obstacles: Mapping[str, str] = {}
+        self.rebuild_refusals: Mapping[str, str] = {}
 
     @property
     def checked(self) -> Sequence[str]:

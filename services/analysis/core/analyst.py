@@ -491,7 +491,7 @@ class Analyst:
             detect_time, evidence_time = now, newest_evidence(instance, replicas)
         may_test = kind.unreachable and seen.read_before and not self._peers.any_reaches(instance.key)
         skipped = {suppression.name for suppression in why_skipped(verdict)}
-        obstacles = {suppression.name for suppression in why_not_actionable(verdict)}
+        refusals = {suppression.name for suppression in why_not_actionable(verdict)}
         return Finding(
             instance=instance.key,
             kind=kind,
@@ -503,7 +503,7 @@ class Analyst:
             instance_type=seen.instance_type,
             primary=seen.primary,
             cluster_primary=self._view.primary_of(instance.cluster_id) == instance.key,
-            actionable=consequence_of(kind).actionable and not obstacles,
+            actionable=consequence_of(kind).actionable and not refusals,
             downtimed="downtime" in skipped,
             replicas_downtimed="replicas_downtime" in skipped,
             connection_test_time=seen.timeout.test_time if may_test else None,

@@ -39,7 +39,7 @@ from services.consensus.core.state.registry import (
     instance_key,
 )
 from services.shared.registry.policy import invalid_fields
-from services.shared.registry.settings import objection_to
+from services.shared.registry.settings import setting_refusal
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.roles import ROLE_URI, Grant, Role, carried, typed
 from services.shared.runtime.trust import member_id_of
@@ -106,9 +106,9 @@ def _check_cluster_name(name: pb.ClusterName) -> None:
 
 
 def _check_setting(setting: pb.Setting) -> None:
-    objection = objection_to(setting.name, setting.value)
-    if objection is not None:
-        raise InvalidField("name" if objection.about_name else "value", objection.reason)
+    refusal = setting_refusal(setting.name, setting.value)
+    if refusal is not None:
+        raise InvalidField("name" if refusal.about_name else "value", refusal.reason)
 
 
 def _check_role_binding(binding: pb.RoleBinding) -> None:

@@ -19,7 +19,7 @@ from services.consensus.core.state.clusters import ClusterRecord
 from services.consensus.core.state.commands import Origin
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, Registry
-from services.consensus.core.state.trust import key_objection, revocations_of
+from services.consensus.core.state.trust import key_refusal, revocations_of
 from services.consensus.member_trust import MemberTrust
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.system import new_uuid
@@ -115,5 +115,5 @@ def _join_token(registry: Registry, digest: str) -> Item:
 
 
 def _check_key(registry: Registry, key_id: str, names: Sequence[str]) -> None:
-    if problem := key_objection(registry, key_id, names):
+    if problem := key_refusal(registry, key_id, names):
         raise KeyRefused(key_id, problem)

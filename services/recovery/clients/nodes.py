@@ -61,7 +61,7 @@ class Logins(Protocol):
     def problems(self) -> Mapping[str, Condition]: ...
 
     @property
-    def rebuild_obstacles(self) -> Mapping[str, str]: ...
+    def rebuild_refusals(self) -> Mapping[str, str]: ...
 
     async def run(self) -> None:
         """Check logins until cancelled."""
@@ -132,7 +132,7 @@ class GroupWatch:
             peers,
             self._blindness(),
             self._lost_data_centers,
-            self._logins.rebuild_obstacles,
+            self._logins.rebuild_refusals,
         )
 
     @property

@@ -26,7 +26,7 @@ from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.health.agents import unmoved_addresses, unreachable_addresses
-from services.recovery.health.routers import obstacles
+from services.recovery.health.routers import refusals
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import end_if_cancelled
@@ -66,7 +66,7 @@ class RouterChecks:
             return True
         return any(report.virtual_ips for report in self._agents(cluster_id).values())
 
-    async def obstacles(
+    async def refusals(
         self, cluster_id: str, primary: InstanceKey, successor: InstanceKey, hooks: Hooks, within: timedelta
     ) -> list[Condition]:
         node, kind = self._node(), RecoveryKind.SWITCHOVER
@@ -74,7 +74,7 @@ class RouterChecks:
         answers = await self._ask_all(cluster_id, record.epoch, successor, within) if record else []
         after_promotion = Hooks((*parallel_hooks(hooks, kind), *hooks_after(hooks, kind, succeeded=True)))
         return [
-            *obstacles(answers, successor, is_promoted=False),
+            *refusals(answers, successor, is_promoted=False),
             *unmoved_addresses(self._agents(cluster_id), primary, successor),
             *hook_problems(node.name, after_promotion),
         ]
@@ -88,7 +88,7 @@ class RouterChecks:
             self._ask_all(recovery.cluster_id, recovery.epoch, recovery.successor, within),
             self._await_addresses(recovery.cluster_id, recovery.successor, within),
         )
-        if problems := [*obstacles(answers, recovery.successor, is_promoted=True), *addresses]:
+        if problems := [*refusals(answers, recovery.successor, is_promoted=True), *addresses]:
             more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
             error = f"{problems[0].evidence}{more}; {problems[0].advice.text}"
             return StepResult(command.step.number, StepState.FAILED, error=error)

@@ -46,9 +46,9 @@ class DetectionHooks:
         for finding in detections:
             self._due.put_nowait(finding)
 
-    def veto(self, finding: Finding) -> str:
+    def refusal(self, finding: Finding) -> str:
         """Return why hooks block the recovery of a finding; empty if they do not."""
-        return self._detections.veto(finding) if self._may_veto else ""
+        return self._detections.refusal(finding) if self._may_veto else ""
 
     async def run(self) -> NoReturn:
         async with asyncio.TaskGroup() as tasks:

@@ -57,9 +57,9 @@ class Drills:
         due, now, node = record.planned_work.drill, utc_now(), self._node
         assert due is not None
         primary = node.situation(node.state.snapshot.known_as(record.endpoint)).primary
-        obstacle = node.policies.why_not_reconciled(primary)
-        obstacle = obstacle or drills.why_skipped(record.planned_work, self._verdicts.get(record.cluster_id), now)
-        problem = obstacle and f"it was skipped: {obstacle}"
+        refusal = node.policies.why_not_reconciled(primary)
+        refusal = refusal or drills.why_skipped(record.planned_work, self._verdicts.get(record.cluster_id), now)
+        problem = refusal and f"it was skipped: {refusal}"
         begun = drills.after(due, problem or _INTERRUPTED, now)
         if await self._replace(record, due, begun) and not problem:
             problem = await self._switch_over(record, due)

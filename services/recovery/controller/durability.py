@@ -68,17 +68,17 @@ class DurabilityKeeper:
         self,
         node: RecoveryNode,
         recoveries: Recoveries,
-        report_drift: Callable[[str], bool],
+        report_difference: Callable[[str], bool],
         remember: Callable[[DurabilityState], Awaitable[None]],
     ) -> None:
         """Create the component.
 
         Args:
-            report_drift: Has the decision about a cluster made with the knowledge that its settings differ; returns
+            report_difference: Has the decision about a cluster made, knowing that its settings differ; returns
                 whether a reconciliation was started.
             remember: Writes a state to the registry.
         """
-        self._report_drift = report_drift
+        self._report_difference = report_difference
         self._node = node
         self._state = node.state
         self._recoveries = recoveries
@@ -208,7 +208,7 @@ class DurabilityKeeper:
         is_repeated = attempt == schedule.attempted
         if is_repeated and now_s < schedule.retry_s:
             return False
-        if not self._report_drift(primary.cluster_id):
+        if not self._report_difference(primary.cluster_id):
             return False
         schedule.retry_pause_s = min(2 * schedule.retry_pause_s, _LONGEST_PAUSE_S) if is_repeated else 2.0
         schedule.attempted, schedule.retry_s = attempt, now_s + schedule.retry_pause_s

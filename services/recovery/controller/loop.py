@@ -84,7 +84,7 @@ class RecoveryApp:
         self._policies = node.policies
         self._changed = asyncio.Event()
         self._recoveries = Recoveries(node, self.consider)
-        self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries, self._report_drift)
+        self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries, self._report_difference)
         self.publish_adopted = self._recoveries.publish_adopted
         self.side_effects = self._recoveries.side_effects
         self.archive = RecoveryQueries(node.state)
@@ -221,7 +221,7 @@ class RecoveryApp:
         self._urgent[cluster_id] = None
         self._consider_soon()
 
-    def _report_drift(self, cluster_id: str) -> bool:
+    def _report_difference(self, cluster_id: str) -> bool:
         decision = self.decisions.decision_for(cluster_id, durability_differs=True)
         is_due = decision.procedure is not None and decision.procedure.kind is RecoveryKind.RECONCILE
         return is_due and self.node.may_act and self._carry_out(cluster_id, decision)
@@ -437,7 +437,7 @@ class RecoveryApp:
             registry=self._state.registry,
             brake=self._policies.brake,
             paused_until=self._paused_until() if with_brake else None,
-            vetoed=self._detecting.veto(finding),
+            hook_refusal=self._detecting.refusal(finding),
             unrecorded=self._state.unrecorded.get(finding.instance),
         )
 
@@ -445,7 +445,9 @@ class RecoveryApp:
         """Return the gates of its cluster that would be closed if a primary failed now, and these nodes saw that."""
         dead = Finding(primary.cluster_id, "", primary.key, FindingKind.DEAD_PRIMARY, True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)
-        return closed_gates(dead, replace(self._gate_context(dead, with_brake=False), vetoed=""))  # No hook has run.
+        return closed_gates(
+            dead, replace(self._gate_context(dead, with_brake=False), hook_refusal="")
+        )  # No hook has run.
 
     def _paused_until(self) -> datetime | None:
         recovering = (cluster_id for cluster_id in self._recoveries.clusters if cluster_id not in self._recording)

@@ -290,8 +290,8 @@ class PlannedWorkRequests:
         record = self._state.primaries.get(server.cluster_id)
         if record is None or self._state.snapshot.known_as(record.endpoint) != key:
             return f"{key} is not a primary"
-        if obstacle := self._node.policies.why_not_reconciled(server):
-            return f"{key} stays the primary: {obstacle}"
+        if reason := self._node.policies.why_not_reconciled(server):
+            return f"{key} stays the primary: {reason}"
         options = RecoveryOptions(
             choose_successor=True, reason="the server is being stopped", force=True, kill_long_writes=True
         )

@@ -89,7 +89,7 @@ class Requests:
 
     Each raises `NotLeader`, `NoLeader` or `ObserveOnly` if this node may not act, `DependencyUnavailable` if the lease
     or the journal is not available at the moment, and `RecoveryOpen` if another recovery of the cluster is running.
-    Further errors have the name of the obstacle: `ClusterUnknown`, `PlanRefused`, `TooLateToCancel`, and so on.
+    Further errors have the name of the refusal: `ClusterUnknown`, `PlanRefused`, `TooLateToCancel`, and so on.
     """
 
     def __init__(
@@ -188,16 +188,16 @@ class Requests:
         """
         assert planned.successor is not None
         within = _FORCED_CHECK if options.force else _CHECK
-        problems = await self._obstacles(situation, options, planned.successor, within)
+        problems = await self._refusals(situation, options, planned.successor, within)
         if not problems:
             return planned
         if situation.target is None and all(problem.instance == str(planned.successor) for problem in problems):
             others = (candidate.instance for candidate in planned.candidates if candidate.instance != planned.successor)
             plans = (self._dry_run(replace(situation, target=key), options) for key in others)
             possible = {other.successor: other for other in plans if other.refusal is None and other.successor}
-            answers = await asyncio.gather(*(self._obstacles(situation, options, key, within) for key in possible))
-            for other, obstacles in zip(possible.values(), answers, strict=True):
-                if not obstacles:
+            answers = await asyncio.gather(*(self._refusals(situation, options, key, within) for key in possible))
+            for other, refusals in zip(possible.values(), answers, strict=True):
+                if not refusals:
                     return replace(other, warning=f"{planned.successor} is passed over: {problems[0].evidence}")
         if options.force:
             return replace(planned, warning=f"applications may be unable to write afterwards: {_evidence(problems)}")
@@ -205,17 +205,17 @@ class Requests:
 
     async def why_no_writer(self, situation: Situation, successor: InstanceKey | None) -> str:
         """Return why the routers would refuse a later switchover to a replica, or to any (None); empty if not."""
-        problems = await self._obstacles(situation, RecoveryOptions(), successor or situation.failed, _CHECK)
+        problems = await self._refusals(situation, RecoveryOptions(), successor or situation.failed, _CHECK)
         # The primary only stands in for its successor, and may be the server that a router cannot reach.
         problems = [problem for problem in problems if successor or problem.reason != ROUTER_FAILING]
         return _without_writer(problems) if problems else ""
 
-    async def _obstacles(
+    async def _refusals(
         self, situation: Situation, options: RecoveryOptions, successor: InstanceKey, within: timedelta
     ) -> list[Condition]:
         cluster_id, primary = situation.cluster_id, situation.failed
         hooks = self._recoveries.side_effects(cluster_id, primary, options).hooks
-        return await self._node.side_effects.routers.obstacles(cluster_id, primary, successor, hooks, within)
+        return await self._node.side_effects.routers.refusals(cluster_id, primary, successor, hooks, within)
 
     def _target(self, primary: Instance, options: RecoveryOptions, expected: Precondition) -> InstanceKey | None:
         """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
@@ -431,10 +431,10 @@ class Requests:
             situation = replace(known.with_policy(policy), kind=RecoveryKind.RECONCILE)
             if not known.primary.reading.has_failed:
                 situation = await with_configuration(situation, self._node.executor)
-            if not (obstacle := why_unattainable(situation)):
+            if not (refusal := why_unattainable(situation)):
                 break
             if monotonic_s() > deadline_s or not self._overlaps_reconciliation(known):
-                return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
+                return refused(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
             await asyncio.sleep(_READ_AGAIN_S)
         planned = replace(self._dry_run(situation), warning="; ".join(failover_warnings(situation)))
         hold = self._policies.why_not_reconciled(known.primary)

@@ -438,12 +438,12 @@ class RecoveryRunner:
         if (with_agent := WITH_AGENT.get(type(command))) is not None:
             return await with_agent(command, guard, self._node.agents, self._node.executor)
         if command.is_dispensable:
-            objection = None if isinstance(command, FreezeCommand) else await self._objection(step)
-            return objection or await self._unless_needless(command, guard)
+            refusal = None if isinstance(command, FreezeCommand) else await self._guard_refusal(step)
+            return refusal or await self._unless_needless(command, guard)
         if step.kind is StepKind.BLOCK and step.operations_of(WaitForClients):
             # A pool would replace its closed sessions through a router that does not hold connections yet.
             await self._node.side_effects.routers.await_holding(recovery.cluster_id, recovery.failed)
-        result = await self._objection(step) or await self._node.executor.execute(command, guard)
+        result = await self._guard_refusal(step) or await self._node.executor.execute(command, guard)
         if isinstance(command, FenceCommand):
             result = await complete_fence(command, result, guard, self._node.agents)
             if command.hooks and not result.done:
@@ -463,18 +463,18 @@ class RecoveryRunner:
         finally:
             self._dispensable_waits.pop(step.number, None)
 
-    async def _objection(self, step: Step) -> StepResult | None:
+    async def _guard_refusal(self, step: Step) -> StepResult | None:
         """Apply the guards to a step with new readings; return its result if it must not be executed."""
         machine = self._machine
         machine.observe((), self._newest.snapshot(), self._now())
         await self._read(machine.to_read(step))
-        if machine.objection(step) is None:
+        if machine.guard_refusal(step) is None:
             return None
-        # Readings of different moments can contradict each other. Only an objection that survives new ones counts.
+        # Readings of different moments can contradict each other. Only a refusal that survives new ones counts.
         servers = machine.to_read(step, everything=True)
         await self._read([server for server in servers if server.key == step.instance])
         await self._read([server for server in servers if server.key != step.instance])
-        return machine.objection(step)
+        return machine.guard_refusal(step)
 
     async def _read(self, servers: Sequence[Instance]) -> None:
         if servers:

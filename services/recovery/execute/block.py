@@ -36,8 +36,8 @@ _LAST_CHECK: Final = timedelta(seconds=2)
 def await_writes(work: AnyWork) -> StepResult:
     """Wait until a primary has no long write."""
     (wait,) = work.command.step.operations_of(WaitForLongWrites)
-    obstacle = await_long_writes(work, wait)
-    return work.failed(_left_alone(work, obstacle)) if obstacle else work.done(wait.goal)
+    refusal = await_long_writes(work, wait)
+    return work.failed(_left_alone(work, refusal)) if refusal else work.done(wait.goal)
 
 
 def _left_alone(work: AnyWork, write: OpenWrite) -> str:
@@ -68,8 +68,8 @@ def block(work: AnyWork) -> StepResult:
         drained = [drain_clients(work, wait.timeout) for wait in waits]
     except GivenUp as given_up:
         return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
-    if not state.read_only and (obstacle := _write_at_block(work)):
-        return StepResult(work.number, StepState.SKIPPED, _left_alone(work, obstacle))
+    if not state.read_only and (refusal := _write_at_block(work)):
+        return StepResult(work.number, StepState.SKIPPED, _left_alone(work, refusal))
     began = monotonic_s()
     if mariadb:
         _block_every_account(work)
@@ -97,9 +97,9 @@ def _block_every_account(work: AnyWork) -> None:
 
 def _write_at_block(work: AnyWork) -> OpenWrite | None:
     """Return a long write that has begun since the wait for such writes; before a shutdown, it is killed too."""
-    obstacle, options = costly_write(work.session.open_writes()), work.command.recovery.options
-    if obstacle is None or options is None or not options.kill_long_writes:
-        return obstacle
+    refusal, options = costly_write(work.session.open_writes()), work.command.recovery.options
+    if refusal is None or options is None or not options.kill_long_writes:
+        return refusal
     return await_long_writes(work, WaitForLongWrites(kills=True, timeout=work.limits.write_block))
 
 

@@ -106,17 +106,17 @@ def await_long_writes(work: AnyWork, wait: WaitForLongWrites) -> OpenWrite | Non
         GivenUp, LeaseLost: The wait was interrupted.
         MysqlError: The server did not respond.
     """
-    obstacle = None
+    refusal = None
     for _ in polls(wait.timeout):
         work.guard.wait_on()
         writes = work.session.open_writes()
         old = (write for write in writes if write.age >= work.limits.long_transaction)
-        if (obstacle := costly_write(writes) or next(old, None)) is None:
+        if (refusal := costly_write(writes) or next(old, None)) is None:
             break
-        work.session.progress = f"waiting, while other writes go on: {obstacle}"
+        work.session.progress = f"waiting, while other writes go on: {refusal}"
         if wait.kills:
-            _kill(work, Kill((obstacle.id,)))
-    return obstacle
+            _kill(work, Kill((refusal.id,)))
+    return refusal
 
 
 def costly_write(writes: Iterable[OpenWrite]) -> OpenWrite | None:

@@ -21,12 +21,12 @@ def why_no_commits(session: Session, within: timedelta) -> str:
     """Wait until applications can commit on a primary; return why they cannot, or nothing."""
     problem = ""
     for _ in polls(within):
-        if not (problem := _obstacle(session)):
+        if not (problem := _refusal(session)):
             break
     return problem
 
 
-def _obstacle(session: Session) -> str:
+def _refusal(session: Session) -> str:
     if variables := session.refusing_variables():
         return f"{variables[0]} is on"
     if session.is_locked():

@@ -114,9 +114,9 @@ def prepare(work: Work[PrepareCommand]) -> StepResult:
     if step.source is not None and plugins:
         with work.reader(step.source) as donor:
             plugins |= donor.active_plugins() & PLUGIN_LIBRARIES.keys()  # A clone requires every plugin of the donor.
-            obstacles = work.session.why_cannot_receive(plugins), donor.why_cannot_donate()
-        if any(obstacles):
-            return work.failed(f"{'; '.join(filter(None, obstacles))}; nothing was changed")
+            refusals = work.session.why_cannot_receive(plugins), donor.why_cannot_donate()
+        if any(refusals):
+            return work.failed(f"{'; '.join(filter(None, refusals))}; nothing was changed")
     if absent := sorted(plugins - work.session.active_plugins()):
         _install(work, state, absent)
     return work.done(f"plugins installed: {', '.join(absent)}" if absent else "ready")

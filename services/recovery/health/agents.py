@@ -83,10 +83,10 @@ def agents_summary(reports: Reports, primary: InstanceKey, members: Sequence[Ins
     if any(member.key == primary and member.settings and member.settings.binlog_encryption for member in members):
         return f"{fence}, but cannot rescue its log, which is encrypted"
     reasons = ((replica.key, _why_no_rescue(replica, primary, reports)) for replica in replicas)
-    obstacles = [f"{key} {reason}" for key, reason in reasons if reason]
-    if len(obstacles) == len(replicas):
-        return f"{fence}, but cannot rescue its log: {obstacles[0]}"
-    return f"{fence} and rescue its log" + (f", but not to every replica: {obstacles[0]}" if obstacles else "")
+    refusals = [f"{key} {reason}" for key, reason in reasons if reason]
+    if len(refusals) == len(replicas):
+        return f"{fence}, but cannot rescue its log: {refusals[0]}"
+    return f"{fence} and rescue its log" + (f", but not to every replica: {refusals[0]}" if refusals else "")
 
 
 def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:

@@ -55,7 +55,7 @@ class GroupView:
         status: That of the local member; None: it does not respond.
         peers: The recent report of each other member, by name; None: there is none.
         blindness: Why this node has no recent readings; None: it has some.
-        rebuild_obstacles: What this node's logins have found that would stop a rebuild, by cluster ID.
+        rebuild_refusals: What this node's logins have found that would stop a rebuild, by cluster ID.
     """
 
     local: NodeReport
@@ -63,7 +63,7 @@ class GroupView:
     peers: Mapping[str, NodeReport | None] = field(default_factory=dict)
     blindness: Condition | None = None
     lost_data_centers: Sequence[LostDataCenter] = ()
-    rebuild_obstacles: Mapping[str, str] = field(default_factory=dict)
+    rebuild_refusals: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def reports(self) -> list[NodeReport]:

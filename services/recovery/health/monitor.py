@@ -92,7 +92,7 @@ class _SharedEvidence:
     """What the assessments of all clusters depend on."""
 
     blindness: Condition | None = None
-    obstacles: Sequence[Condition] = ()
+    refusals: Sequence[Condition] = ()
     observers: Sequence[Observer] = ()
     nodes_without_fencing_hook: Sequence[str] = ()
     is_ready: bool = False
@@ -145,7 +145,7 @@ class HealthMonitor:
         self._of_group: tuple[Sequence[Condition], Sequence[Condition]] = (), ()
         """The last conditions of the group, without and with their transition times."""
         self._logins: Mapping[str, Condition] = {}
-        self._rebuild_obstacles: Mapping[str, str] = {}
+        self._rebuild_refusals: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
         self._held: Mapping[str, Sequence[BlockedFinding]] = {}
         """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
@@ -294,9 +294,9 @@ class HealthMonitor:
         state, view, now = self._state, self._view(), self._now()
         paused_until = self._app.node.policies.brake.until(state.records.values(), now)
         conditions = group_conditions(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
-        obstacles = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
+        refusals = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
         if (blindness := view.blindness) is not None:
-            obstacles.append(
+            refusals.append(
                 not_ready(blindness.reason, blindness.evidence, advice_from_proto(blindness.advice), unknown=True)
             )
         observers = [
@@ -304,11 +304,11 @@ class HealthMonitor:
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
         ]
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
-        if (shared := _SharedEvidence(blindness, obstacles, observers, without_hook, state.ready)) != self._shared:
+        if (shared := _SharedEvidence(blindness, refusals, observers, without_hook, state.ready)) != self._shared:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
-        self._rebuild_obstacles = view.rebuild_obstacles
+        self._rebuild_refusals = view.rebuild_refusals
         self._routes = doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self._held = held = defaultdict[str, list[BlockedFinding]](list)
@@ -337,7 +337,7 @@ class HealthMonitor:
             state.registry.durability.get(cluster_id),
             self._shared,
             self._logins.get(cluster_id),
-            self._rebuild_obstacles.get(cluster_id),
+            self._rebuild_refusals.get(cluster_id),
             self._blocked.get(cluster_id),
             [wait.on_leader for wait in self._waits.get(cluster_id, ())],
             self._agents.get(cluster_id),
@@ -355,11 +355,11 @@ class HealthMonitor:
         primary = topology.at(endpoint) if endpoint else None
         policy = self._app.node.policies.policy(cluster_id, primary.key if primary else None)
         gates = self._app.gates_ahead(primary, Observation(shared.observers)) if primary else ()
-        obstacles = (
+        refusals = (
             *(misrouted(self._routes.get(cluster_id, ()), published.endpoint) if published else ()),
             *filter(None, [self._logins.get(cluster_id)]),
             *readiness.gate_problems(self._blocked.get(cluster_id, ()), gates),
-            *shared.obstacles,
+            *shared.refusals,
             *(readiness.overdue_drains(published.planned_work, now) if published else ()),
             *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
         )
@@ -371,10 +371,10 @@ class HealthMonitor:
         dry_run = rehearsed.dry_run if rehearsed else None
         reports = self._agents.get(cluster_id, {})
         if primary and reports:
-            obstacles += tuple(
+            refusals += tuple(
                 agent_problems(reports, primary.key, dry_run.plan.successor if dry_run and dry_run.plan else None)
             )
-        ready = readiness.failover_ready(cluster, primary, policy, obstacles, dry_run)
+        ready = readiness.failover_ready(cluster, primary, policy, refusals, dry_run)
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
@@ -383,7 +383,7 @@ class HealthMonitor:
         analysed = self._with_advice(cluster_id, analysed, earlier, budget)
         name = state.lasting_alias(cluster_id, discovered.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
-        health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")
+        health.rebuild_obstacle = self._rebuild_refusals.get(cluster_id, "")
         if published:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))

@@ -165,16 +165,16 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
 
 
 def failover_ready(
-    cluster: Cluster, primary: Instance | None, policy: Policy, obstacles: Iterable[Condition], dry_run: DryRun | None
+    cluster: Cluster, primary: Instance | None, policy: Policy, refusals: Iterable[Condition], dry_run: DryRun | None
 ) -> Condition:
     """Return the condition of a cluster.
 
     Args:
         policy: That of the primary.
-        obstacles: The problems that a dry run cannot find: gates, logins, and those of the group.
+        refusals: The problems that a dry run cannot find: gates, logins, and those of the group.
         dry_run: None: there is no valid one.
     """
-    members, problems, proof = cluster.servers, list(obstacles), ""
+    members, problems, proof = cluster.servers, list(refusals), ""
     accepted = _acceptance(primary, policy)
     if primary is not None and is_group_member(primary):
         proof = "its Galera cluster or replication group replaces a failed member by itself"

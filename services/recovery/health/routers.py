@@ -56,7 +56,7 @@ def misrouted(reports: Iterable[RouterReport], primary: InstanceKey) -> Iterator
             yield _problem(report, f"; it last had the former primary {report.primary}", critical=True)
 
 
-def obstacles(answers: Iterable[RouterReport], server: InstanceKey, *, is_promoted: bool) -> Iterator[Condition]:
+def refusals(answers: Iterable[RouterReport], server: InstanceKey, *, is_promoted: bool) -> Iterator[Condition]:
     """Yield a problem for each router that was asked about a server, and would not route to it.
 
     Its `instance` is set if another server may do.

@@ -28,6 +28,7 @@ class Sentence(enum.Enum):
     WRITES_FAIL_ACCEPTED = "writes stopped {span} ago, which an operator has accepted."
     WRITES_MAY_FAIL = "writes may fail."
     WRITES_UNSAFE = "writes are not safe."
+    SPLIT_BRAIN = "writes are not safe (possible split brain)."
     WRITES_MISROUTED = "applications do not reach the primary."
     WRITES_UNKNOWN = "whether writes work is not known."
 

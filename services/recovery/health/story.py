@@ -239,8 +239,8 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
         return _Present(writes, now, [*why, *running], running)
     # Only the leader plans a recovery, so another node has only its rehearsal to explain why none starts.
     needs_failover = facts.down(health.primary) is not None
-    obstacles = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
-    return _Present(writes, now, [*why, *(waits or obstacles[:1]), *running], [*waits, leading])
+    refusals = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
+    return _Present(writes, now, [*why, *(waits or refusals[:1]), *running], [*waits, leading])
 
 
 def _outage(
@@ -251,7 +251,8 @@ def _outage(
         if cause.type != Condition.TYPE_WRITABLE or cause.status != Condition.STATUS_FALSE:
             continue
         if cause.reason in _SECOND_WRITER:
-            return pb.Story.WRITES_UNSAFE, Sentence.WRITES_UNSAFE(), cause
+            is_split_brain = cause.reason == FindingKind.SEVERAL_PRIMARIES.code
+            return pb.Story.WRITES_UNSAFE, Sentence.SPLIT_BRAIN() if is_split_brain else Sentence.WRITES_UNSAFE(), cause
         if cause.severity == SEVERITY_CRITICAL:
             return pb.Story.WRITES_FAIL, _failure_sentence(health, cause, facts), cause
     for cause in causes:

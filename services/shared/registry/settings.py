@@ -89,22 +89,22 @@ KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Objection:
+class SettingRefusal:
     """Why a setting (or, with `about_name`, its name) is invalid, as part of a sentence."""
 
     about_name: bool
     reason: str
 
 
-def objection_to(name: str, value: str) -> Objection | None:
+def setting_refusal(name: str, value: str) -> SettingRefusal | None:
     """Return why a setting is invalid; None = it is valid."""
     parse = KNOWN.get(name)
     if parse is None:
         nearest = difflib.get_close_matches(name, KNOWN, n=1, cutoff=0.5)
         hint = f"did you mean {nearest[0]}" if nearest else f"known settings: {', '.join(KNOWN)}"
-        return Objection(about_name=True, reason=f"unknown setting {name!r}; {hint}")
+        return SettingRefusal(about_name=True, reason=f"unknown setting {name!r}; {hint}")
     try:
         parse(value)
     except (ValueError, re.error) as error:
-        return Objection(about_name=False, reason=f"is invalid for {name}: {error}")
+        return SettingRefusal(about_name=False, reason=f"is invalid for {name}: {error}")
     return None

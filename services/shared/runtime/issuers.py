@@ -83,13 +83,13 @@ class GroupIssuers:
             for issuer in (*signers, *own.signer_chain[:1], *others)
             if key_id(issuer.public_key()) not in self._distrusted
         ]
-        self._objection = lru_cache(_REMEMBERED)(self._judge)
+        self._refusal = lru_cache(_REMEMBERED)(self._judge)
 
     def is_own(self, certificate: bytes) -> bool:
         return _key_id_in(certificate) == self._own_key_id
 
-    def objection(self, identity: Identity) -> str:
-        return self._objection(identity.certificate or b"", identity.chain if self._follows_chains else b"")
+    def refusal(self, identity: Identity) -> str:
+        return self._refusal(identity.certificate or b"", identity.chain if self._follows_chains else b"")
 
     def _judge(self, pem: bytes, chain: bytes) -> str:
         try:

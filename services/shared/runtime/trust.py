@@ -74,7 +74,7 @@ class Issuers(Protocol):
     def is_own(self, certificate: bytes) -> bool:
         """Return whether a certificate (PEM) is for the key of this node."""
 
-    def objection(self, identity: Identity) -> str:
+    def refusal(self, identity: Identity) -> str:
         """Return why the certificate of a caller is refused, such as `was revoked`; empty = it is accepted."""
 
 
@@ -136,7 +136,7 @@ class Trust:
     def _check_certificate(self, identity: Identity) -> None:
         if not self._is_known:
             raise TrustOutdated
-        if problem := "cannot be checked without TLS" if self._issuers is None else self._issuers.objection(identity):
+        if problem := "cannot be checked without TLS" if self._issuers is None else self._issuers.refusal(identity):
             raise CertificateRefused(identity.name.removeprefix("cert:"), problem)
 
     def _grants_of(self, names: frozenset[str]) -> tuple[Grant, ...]:

@@ -164,7 +164,7 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
             detected = [line[4] for line in lines if line[0] == "on_failure_detection" and tokens[-1] == int(line[3])]
             assert len(detected) <= 2, "once as suspect, once as dead"
 
-            await drift_is_repaired(store, key, successor.endpoint)
+            await difference_is_repaired(store, key, successor.endpoint)
             other = next(each for each in fleet.replicas if each is not successor)
             await hook_keeps_a_switchover_from_beginning(suite, successor, tmp_path / "allowed")
             await says(store, key, other.endpoint, epoch="3")
@@ -182,7 +182,7 @@ async def says(store: KeyValueStore, key: str, endpoint: str, **more: str) -> No
     await eventually(right, within=30)
 
 
-async def drift_is_repaired(store: KeyValueStore, key: str, endpoint: str) -> None:
+async def difference_is_repaired(store: KeyValueStore, key: str, endpoint: str) -> None:
     seen = await store.read(key)
     await store.write(key, Write({"": "elsewhere:1", "token": seen.values["token"]}, ("port",), seen.version))
     await says(store, key, endpoint)

@@ -76,7 +76,7 @@ def drive(
                 fleet.snapshot(),
                 now,
             )
-            pending.append(machine.objection(command.step) or fleet.execute(command))
+            pending.append(machine.guard_refusal(command.step) or fleet.execute(command))
         following = None
         while following is None:
             now += timedelta(milliseconds=5)

@@ -89,7 +89,7 @@ class _NoRouters:
     def exist(self, cluster_id: str) -> bool:
         return False
 
-    async def obstacles(
+    async def refusals(
         self, cluster_id: str, primary: InstanceKey, successor: InstanceKey, hooks: Hooks, within: timedelta
     ) -> list[Condition]:
         return []

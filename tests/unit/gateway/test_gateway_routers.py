@@ -13,7 +13,7 @@ from lab.eventually import eventually
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.gateway.routers import Router, Routers
-from services.recovery.health.routers import doubtful_routes, misrouted, obstacles, uninformed_routers
+from services.recovery.health.routers import doubtful_routes, misrouted, refusals, uninformed_routers
 from services.shared.topology.key import InstanceKey
 
 STREAM = Request("GET", "/routes/shop", "/routes/shop", headers={"primacy-router": "web1"})
@@ -50,12 +50,12 @@ class Group:
         return reasons(misrouted(reports, InstanceKey.parse(self.primary.endpoint)))
 
     async def ask(self, server: str, router: Router | None = None, primary: str = "", error: str = "") -> list[str]:
-        """Return the obstacles that the first gateway finds; only a router that is given answers."""
+        """Return the refusals that the first gateway finds; only a router that is given answers."""
         check = asyncio.create_task(self.first.check("c1", self.primary.epoch, server, 30 if router else 0.01))
         if router is not None:
             (question,) = await eventually(lambda: self.first.questions_for(router, SHOP), within=10)
             self.first.note_answer(question.id, primary, error)
-        return reasons(obstacles(await check, InstanceKey.parse(server), is_promoted=False))
+        return reasons(refusals(await check, InstanceKey.parse(server), is_promoted=False))
 
 
 def reasons(problems: Iterable[Condition]) -> list[str]:

@@ -109,7 +109,7 @@ def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_ma
     assert (made.successor, made.loss.state) == (key("d"), LossState.PROVEN_NONE)
 
 
-# A veto forbids one replica, not the promotion of another one.
+# A refusal forbids one replica, not the promotion of another one.
 
 NO_OTHER_CENTER = Policy(prevent_cross_data_center=True)
 NO_LAG = Policy(fail_promotion_on_lag=60 * SECOND)

@@ -58,13 +58,13 @@ def test_guard_lets_only_the_opening_enable_writes() -> None:
     closed = cluster(READ_ONLY, A, is_closed=True)
     opening = planned(closed, read_only=False)
 
-    def objection(change: ChangePlan) -> str:
+    def refusal(change: ChangePlan) -> str:
         machine = RecoveryMachine(
             Recovery("r", RecoveryKind.TOPOLOGY_CHANGE, CLUSTER, P, change=change), cluster=closed
         )
         (command,) = machine.start(closed.snapshot, NOW).commands
-        result = machine.objection(command.step)
+        result = machine.guard_refusal(command.step)
         return "" if result is None else result.error
 
-    assert objection(opening) == ""
-    assert objection(replace(opening, closes_writes=None)).startswith("writes are closed by ann (moved)")
+    assert refusal(opening) == ""
+    assert refusal(replace(opening, closes_writes=None)).startswith("writes are closed by ann (moved)")

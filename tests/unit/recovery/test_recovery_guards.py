@@ -479,8 +479,8 @@ RELAY_LOGS: dict[str, tuple[Instance, list[Instance], str]] = {
 
 @pytest.mark.parametrize(("server", "others", "kept"), RELAY_LOGS.values(), ids=RELAY_LOGS)
 def test_relay_log_with_the_only_copy_is_kept(server: Instance, others: list[Instance], kept: str) -> None:
-    objection = why_only_copy(server, P, [server, *others])
-    assert objection.startswith(f"a:3306 has {kept} in") if kept else not objection
+    refusal = why_only_copy(server, P, [server, *others])
+    assert refusal.startswith(f"a:3306 has {kept} in") if kept else not refusal
 
 
 AHEAD = silent(replica("b", 110))

@@ -233,16 +233,16 @@ def test_record_names_the_exceptions_that_it_used() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "other", "objection"),
+    ("change", "other", "refusal"),
     [
         (change_of(primary(), SetReadOnly(False)), PROMOTED, "a:3306 is writable"),
         (change_of(primary(), SetReadOnly(False)), replica("a", 110, executed=100), "which p:3306 lacks"),
         (change_of(replica("a"), ResetReplica()), replica("a", 110, executed=100), "in its relay log"),
     ],
 )
-def test_guards_apply_to_a_change_that_was_planned_before(change: Recovery, other: Instance, objection: str) -> None:
+def test_guards_apply_to_a_change_that_was_planned_before(change: Recovery, other: Instance, refusal: str) -> None:
     fleet = fleet_of(primary(reading=READ, read_only=True), other)
-    assert objection in run(fleet, change).error
+    assert refusal in run(fleet, change).error
     assert not fleet.statements
 
 
@@ -328,8 +328,8 @@ def test_start_that_would_delete_the_only_copy_on_mariadb_is_refused(sql_state: 
     machine.observe((), snapshot(mariadb_primary(), holder), NOW)
     restore = step_on(holder, StepKind.RESTORE, [StartReplica(Threads.IO)])
     assert machine.to_read(restore) == [holder]
-    objection = machine.objection(restore)
-    assert (objection is not None and "RELAY_LOG_POS" in objection.error) is is_refused
+    refusal = machine.guard_refusal(restore)
+    assert (refusal is not None and "RELAY_LOG_POS" in refusal.error) is is_refused
 
 
 def test_privileged_writes_on_a_mariadb_replica_are_stopped_and_do_not_cost_the_failover() -> None:

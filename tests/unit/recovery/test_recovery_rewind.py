@@ -106,7 +106,7 @@ def after_failover(
     return Cluster(CLUSTER, record, TopologySnapshot().with_instances((old, new, other)))
 
 
-def objection(tail: str = f"{uuid(1)}:101-102", policy: Policy | None = None, **facts: Any) -> str:
+def refusal(tail: str = f"{uuid(1)}:101-102", policy: Policy | None = None, **facts: Any) -> str:
     cluster = after_failover(**facts)
     member = cluster.members[0]
     return why_no_rewind(member, policy or Policy(), NOW) or why_tail_stays(member, cluster, tail)
@@ -114,10 +114,10 @@ def objection(tail: str = f"{uuid(1)}:101-102", policy: Policy | None = None, **
 
 @pytest.mark.parametrize("facts", [{}, MARIADB, {"other": replace(OTHER, reading=UNREADABLE)}])
 def test_an_unacknowledged_tail_that_no_member_has_may_be_cut(facts: dict[str, Any]) -> None:
-    assert objection(**facts) == ""
+    assert refusal(**facts) == ""
 
 
-OBJECTIONS: dict[str, dict[str, Any]] = {
+REFUSALS: dict[str, dict[str, Any]] = {
     "has the role `fenced`": {"role": Role.FENCED},
     "switched off": {"policy": Policy(rewind=False)},
     "has not proven": {"acknowledged": None},
@@ -148,9 +148,9 @@ OBJECTIONS: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.mark.parametrize(("reason", "facts"), OBJECTIONS.items(), ids=OBJECTIONS)
+@pytest.mark.parametrize(("reason", "facts"), REFUSALS.items(), ids=REFUSALS)
 def test_in_doubt_the_tail_stays(reason: str, facts: dict[str, Any]) -> None:
-    assert reason in objection(**facts)
+    assert reason in refusal(**facts)
 
 
 def test_only_mariadb_needs_a_check_of_its_rows_and_no_copy_does() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.registry.settings import KNOWN, objection_to
+from services.shared.registry.settings import KNOWN, setting_refusal
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ from services.shared.registry.settings import KNOWN, objection_to
     ],
 )
 def test_a_setting_with_a_meaning_is_taken(name: str, value: str) -> None:
-    assert objection_to(name, value) is None
+    assert setting_refusal(name, value) is None
 
 
 def test_every_setting_has_a_case() -> None:
@@ -41,10 +41,10 @@ def test_every_setting_has_a_case() -> None:
     ],
 )
 def test_another_name_is_refused_with_the_nearest(name: str, hint: str) -> None:
-    objection = objection_to(name, "off")
-    assert objection is not None
-    assert objection.about_name
-    assert hint in objection.reason
+    refusal = setting_refusal(name, "off")
+    assert refusal is not None
+    assert refusal.about_name
+    assert hint in refusal.reason
 
 
 @pytest.mark.parametrize(
@@ -66,6 +66,6 @@ def test_another_name_is_refused_with_the_nearest(name: str, hint: str) -> None:
     ],
 )
 def test_a_value_without_a_meaning_is_refused(name: str, value: str) -> None:
-    objection = objection_to(name, value)
-    assert objection is not None
-    assert not objection.about_name
+    refusal = setting_refusal(name, value)
+    assert refusal is not None
+    assert not refusal.about_name

@@ -46,8 +46,8 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
                     yield _left_behind(server, channel)
             elif state is UpstreamState.REMOVED:
                 yield _about(server, channel, "was removed, but still exists")
-            elif obstacle := _why_no_record(view) or why_immovable(channel, server, list(view.in_order())):
-                yield _about(server, channel, "would not move to a new primary", by_hand(obstacle))
+            elif refusal := _why_no_record(view) or why_immovable(channel, server, list(view.in_order())):
+                yield _about(server, channel, "would not move to a new primary", by_hand(refusal))
             elif upstream is None or state is UpstreamState.FOUND:
                 yield _about(server, channel, "would not move to a new primary")
             elif upstream.channel.source not in (channel.source, channel.endpoint):

@@ -77,7 +77,7 @@ def certificates(registry: Registry, member_ids: Collection[int]) -> list[access
     return list(listed.values())
 
 
-def key_objection(registry: Registry, key_id: str, names: Collection[str]) -> str:
+def key_refusal(registry: Registry, key_id: str, names: Collection[str]) -> str:
     """Return why a key gets no certificate with these names (none = that of a signer); empty = it does.
 
     There is one record per key, which therefore has to describe all certificates for that key.

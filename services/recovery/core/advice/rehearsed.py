@@ -101,8 +101,8 @@ def why_refused(known: DecisionInput, request: ChangeRequest) -> str:
 
 def change(known: DecisionInput, checked: ChangeRequest, request: Request) -> Advice:
     """Return the request for a topology change, which its planner gets as `checked`."""
-    obstacles = [against(reason)] if (reason := why_refused(known, checked)) else []
-    return allowed(known, checked.instance, Advice.of(*obstacles, request))
+    refusals = [against(reason)] if (reason := why_refused(known, checked)) else []
+    return allowed(known, checked.instance, Advice.of(*refusals, request))
 
 
 def channel_argument(channel: str, server: Instance) -> str:

@@ -12,9 +12,9 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from services.recovery.core.candidates.eligibility import (
-    Veto,
+    RefusedCandidate,
     is_same_site,
-    veto,
+    policy_refusal,
     why_banned,
     why_broken,
     why_no_source,
@@ -82,7 +82,7 @@ class Choice:
     replica_set: ReplicaSet
     best: Outcome | None
     ordered: Sequence[Instance]
-    refusals: Mapping[InstanceKey, Veto]
+    refusals: Mapping[InstanceKey, RefusedCandidate]
 
 
 def choose(
@@ -131,7 +131,9 @@ def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Clust
     return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False))
 
 
-def _refusal(replica_set: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]) -> Veto | None:
+def _refusal(
+    replica_set: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]
+) -> RefusedCandidate | None:
     """Return why a replica may not be promoted; None if it may."""
     source = read_from(replica, replica_set.failed.key)
     if replica.key in excluded and replica.reading.last_check_valid:
@@ -145,7 +147,7 @@ def _refusal(replica_set: ReplicaSet, replica: Instance, excluded: Mapping[Insta
     if banned := why_banned(replica, replica_set.cluster):
         return banned
     return (
-        veto(replica, replica_set.failed, source, replica_set.policy)
+        policy_refusal(replica, replica_set.failed, source, replica_set.policy)
         if replica_set.promotes
         else why_no_source(replica)
     )
@@ -154,7 +156,7 @@ def _refusal(replica_set: ReplicaSet, replica: Instance, excluded: Mapping[Insta
 def _is_candidate(
     replica_set: ReplicaSet,
     indirect: Instance,
-    refusals: Mapping[InstanceKey, Veto],
+    refusals: Mapping[InstanceKey, RefusedCandidate],
     excluded: Mapping[InstanceKey, str],
 ) -> bool:
     """Return whether the replica of a direct replica may be promoted, after it has got everything from that one."""
@@ -165,7 +167,7 @@ def _is_candidate(
     ):
         return False
     source = next(replica for replica in replica_set.replicas if replica.key in indirect.sources)
-    is_usable = source.key not in refusals or refusals[source.key][0].is_veto
+    is_usable = source.key not in refusals or refusals[source.key][0].is_by_policy
     return is_usable and not (
         why_no_source(source) or replica_set.cluster.is_filtered(source) or configured_delay(source)
     )

@@ -17,7 +17,7 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
-Veto = tuple[Refusal, str]
+RefusedCandidate = tuple[Refusal, str]
 """The code of a refusal, and its reason as a sentence."""
 
 _APPLIER_KILLED: Final = 1756
@@ -45,7 +45,7 @@ def why_no_gtid(replica: Instance, source: InstanceKey, flavor: Flavor) -> str:
     return ""
 
 
-def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> Veto | None:
+def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> RefusedCandidate | None:
     """Return why the state of a replica prevents its promotion; None if it does not.
 
     Args:
@@ -60,7 +60,7 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     return (Refusal.MULTI_SOURCE, "it also replicates from another source") if len(replica.channels) > 1 else None
 
 
-def why_banned(replica: Instance, cluster: Cluster) -> Veto | None:
+def why_banned(replica: Instance, cluster: Cluster) -> RefusedCandidate | None:
     """Return why a replica is never promoted; None if it may be."""
     reason = cluster.banned(replica)
     if not reason:
@@ -71,7 +71,7 @@ def why_banned(replica: Instance, cluster: Cluster) -> Veto | None:
     return Refusal.MUST_NOT if by_rule else Refusal.IGNORED_HOST, reason
 
 
-def why_no_source(replica: Instance) -> Veto | None:
+def why_no_source(replica: Instance) -> RefusedCandidate | None:
     """Return why the binary log of a replica lacks the transactions that it has applied; None if it has them."""
     if not replica.log_bin:
         return Refusal.NO_BINLOG, "its binary log is off"
@@ -80,17 +80,17 @@ def why_no_source(replica: Instance) -> Veto | None:
     return None
 
 
-def veto(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> Veto | None:
+def policy_refusal(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
     """Return the setting that forbids a promotion because of location, lag or backlog; None if there is none."""
     return (
-        location_veto(replica, failed, policy)
-        or _lag_veto(replica, failed, source, policy)
-        or _applier_veto(replica, source, policy)
+        location_refusal(replica, failed, policy)
+        or _lag_refusal(replica, failed, source, policy)
+        or _applier_refusal(replica, source, policy)
     )
 
 
-def location_veto(replica: Instance, failed: Instance, policy: Policy) -> Veto | None:
-    """Return the veto for a replica that is not known to be where policy requires: two unknown sites may differ."""
+def location_refusal(replica: Instance, failed: Instance, policy: Policy) -> RefusedCandidate | None:
+    """Return the refusal for a replica that is not known to be where policy requires: two unknown sites may differ."""
     if policy.prevent_cross_data_center and not is_same_site(replica.data_center, failed.data_center):
         where = f"it is in data centre {replica.data_center or '(unknown)'}"
         reason = f"{where}, {failed.key} in {failed.data_center or '(unknown)'}, and prevent_cross_data_center is set"
@@ -106,8 +106,8 @@ def is_same_site(one: str, other: str) -> bool:
     return bool(one) and one == other
 
 
-def _lag_veto(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> Veto | None:
-    """Return the veto for a lag at or above the limit; an unknown lag is accepted only without unapplied changes."""
+def _lag_refusal(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
+    """Return the refusal for a lag at or above the limit; an unknown lag is accepted only without unapplied changes."""
     limit = policy.fail_promotion_on_lag
     if limit is None:
         return None
@@ -120,15 +120,15 @@ def _lag_veto(replica: Instance, failed: Instance, source: InstanceKey, policy: 
     return None
 
 
-def _applier_veto(replica: Instance, source: InstanceKey, policy: Policy) -> Veto | None:
+def _applier_refusal(replica: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
     if not policy.fail_promotion_if_applier_behind or applied_all(replica, source):
         return None
     reason = "it has not applied its relay log, and fail_promotion_if_applier_behind is set"
     return Refusal.APPLIER_BEHIND, reason
 
 
-def loss_veto(loss: Loss, policy: Policy) -> Veto | None:
-    """Return the veto for a loss that is larger, or less certain, than the durability setting allows."""
+def loss_refusal(loss: Loss, policy: Policy) -> RefusedCandidate | None:
+    """Return the refusal for a loss that is larger, or less certain, than the durability setting allows."""
     lost, limit = loss.transaction_count, policy.max_lost_transactions
     match policy.loss_rule:
         case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:

@@ -16,8 +16,8 @@ from datetime import timedelta
 from functools import cached_property
 
 from services.recovery.core.candidates.eligibility import (
-    location_veto,
-    veto,
+    location_refusal,
+    policy_refusal,
     why_applier_failed,
     why_no_gtid,
     why_no_source,
@@ -326,7 +326,7 @@ def _drains(replica_set: ReplicaSet, donor: Instance) -> bool:
     # Its own promotion would take as long. A replica for reports or backups must not cause that wait.
     return (
         not replica_set.cluster.banned(donor)
-        and veto(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
+        and policy_refusal(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
     )
 
 
@@ -385,13 +385,11 @@ def _why_lost(
     if replica.key in replica_set.immovable:
         return replica_set.immovable[replica.key]
     source = _undelayed(source) if is_promoted else source
-    objection = why_not_replicate_from(
-        replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid
-    )
+    refusal = why_not_replicate_from(replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid)
     if replica.version_numbers and not source.version_numbers:
-        objection = objection or "the version there is not known"
-    if objection:
-        return f"cannot replicate from {source.key}: {objection}"
+        refusal = refusal or "the version there is not known"
+    if refusal:
+        return f"cannot replicate from {source.key}: {refusal}"
     if not replica_set.by_gtid:
         return "" if replica_set.is_switchover else _why_elsewhere(replica, source, failed)
     if diverged := why_diverged(replica_set.holdings[replica.key], Held(has, None), source):
@@ -490,6 +488,6 @@ def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable
         return "its replication filters exclude some changes"
     if (no_source := why_no_source(replica)) is not None:
         is_banned = replica.promotion_rule is PromotionRule.MUST_NOT or policy.ignores(replica.key)
-        if is_banned or location_veto(replica, primary, policy):
+        if is_banned or location_refusal(replica, primary, policy):
             return f"it is never promoted, and {no_source[1]}"
     return ""

@@ -13,7 +13,7 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from services.recovery.core.candidates.choice import choose
-from services.recovery.core.candidates.eligibility import loss_veto
+from services.recovery.core.candidates.eligibility import loss_refusal
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, hands_over, why_no_acknowledger
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
@@ -77,7 +77,7 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
             yield from _of_outcome(replica_set, result, replica)
         if result is None or result.behind > usual.behind:
             case = f"if only {replica.key} has the last write"
-            if replica_set.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_MANY, policy):
+            if replica_set.is_worth_waiting_for(replica) and loss_refusal(_LOSS_OF_MANY, policy):
                 text = f"{case}, a failover would be refused, because it can be neither promoted nor a donor"
                 yield Weakness(Harm.REFUSED, replica.key, text)
             elif may_acknowledge(replica):

@@ -197,8 +197,14 @@ class Situation:
         return "" if record is None else record.server_uuid
 
     @property
-    def primary(self) -> Instance:
+    def subject(self) -> Instance:
+        """The server that the recovery is about, such as the one to fence, rejoin or rebuild."""
         return instance_of(self.snapshot, self.failed)
+
+    @property
+    def primary(self) -> Instance:
+        """The subject of a recovery that replaces or repairs a primary."""
+        return self.subject
 
     @property
     def claimed(self) -> InstanceKey | None:

@@ -11,7 +11,7 @@ from services.recovery.core.cluster.record import PASSING_CAUSES, StopCause
 from services.recovery.core.cluster.stops import pauses_past_return
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
-from services.recovery.core.decision.obstacles import obstacle_of
+from services.recovery.core.decision.dispatch import refusal_of
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
@@ -385,13 +385,13 @@ def may_rejoin(member: Member, known: DecisionInput) -> bool:
 
 def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
     """No gate and no guard objects to its rejoin."""
-    return obstacle_of(rejoin_of(Row.RETURNED, member, known), known) is None
+    return refusal_of(rejoin_of(Row.RETURNED, member, known), known) is None
 
 
 def needs_copy(member: Member, known: DecisionInput) -> bool:
     """Its rejoin is refused, and waiting for the primary would not change that."""
-    obstacle = obstacle_of(rejoin_of(Row.REJOIN, member, known), known)
-    plan = obstacle.plan if obstacle is not None else None
+    refusal = refusal_of(rejoin_of(Row.REJOIN, member, known), known)
+    plan = refusal.plan if refusal is not None else None
     return plan is not None and plan.refusal is not PlanRefusal.SUCCESSOR_LAGGING
 
 
@@ -590,9 +590,9 @@ def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
 def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
     """A gate or a guard objects to its reopening, other than the pause after a failed attempt."""
     reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
-    if (obstacle := obstacle_of(reopening, known)) is None:
+    if (refusal := refusal_of(reopening, known)) is None:
         return False
-    blocked = obstacle.blocked
+    blocked = refusal.blocked
     return blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED or blocked.until_time is None
 
 

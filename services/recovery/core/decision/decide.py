@@ -25,7 +25,7 @@ from services.recovery.core.decision import effects as do
 from services.recovery.core.decision.admission import with_admissions
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.directory import importing_writer, sole_writer
-from services.recovery.core.decision.obstacles import choose
+from services.recovery.core.decision.dispatch import choose
 from services.recovery.core.decision.standbys import standby_calls
 from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.model.step import RecoveryKind

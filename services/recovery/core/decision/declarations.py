@@ -283,8 +283,8 @@ def acceptance(
     holders = (server for server in servers if server.reading.last_check_valid and channel_of(server, upstream))
     holder = min(holders, key=lambda server: server.server_uuid != record.server_uuid, default=None)
     channel = (holder and channel_of(holder, upstream)) or upstream.channel
-    if obstacle := why_immovable(channel, holder or servers[0], servers):
-        raise DeclarationRefused(f"{described(channel)} cannot move to another primary: {obstacle}")
+    if refusal := why_immovable(channel, holder or servers[0], servers):
+        raise DeclarationRefused(f"{described(channel)} cannot move to another primary: {refusal}")
     if channel.settings is None or not channel.settings.user:
         raise DeclarationRefused(f"the account of {described(channel)} is not known: store it in the channel")
     password_name = password_name or upstream.password_name or channel.settings.user

@@ -99,12 +99,12 @@ class Detections:
                 self._known[key] = replace(known, progress=HookProgress.ENDED, problem="", again_at=None)
         return tuple(begun)
 
-    def ended(self, finding: Finding, problem: str = "", vetoed_at: datetime | None = None) -> None:
+    def ended(self, finding: Finding, problem: str = "", refused_at: datetime | None = None) -> None:
         """Record the result of the hooks.
 
         Args:
             problem: The failed hook and its error; empty = none.
-            vetoed_at: The time, if the failure blocks the recovery; None = it does not.
+            refused_at: The time, if the failure blocks the recovery; None = it does not.
         """
         key = finding.instance, finding.actionable
         known = self._known.get(key)
@@ -115,7 +115,7 @@ class Detections:
             return
         failures = known.failures + 1
         again_at = (
-            None if vetoed_at is None else vetoed_at + min(_LONGEST_PAUSE, _FIRST_PAUSE * 2 ** min(failures - 1, 10))
+            None if refused_at is None else refused_at + min(_LONGEST_PAUSE, _FIRST_PAUSE * 2 ** min(failures - 1, 10))
         )
         failed = HookProgress.FAILED
         self._known[key] = replace(known, progress=failed, problem=problem, failures=failures, again_at=again_at)
@@ -126,7 +126,7 @@ class Detections:
         if key in self._known:
             self._known[key] = replace(self._known[key], progress=HookProgress.SEEN)
 
-    def veto(self, finding: Finding) -> str:
+    def refusal(self, finding: Finding) -> str:
         """Return why the hooks block the recovery of a finding; empty if they do not."""
         known = self._known.get((finding.instance, finding.actionable))
         if known is None or known.progress in (HookProgress.SEEN, HookProgress.RUNNING):

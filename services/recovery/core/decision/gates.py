@@ -121,9 +121,9 @@ def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def _hooks(_: Finding, context: GateContext) -> Closed | None:
-    if not context.vetoed:
+    if not context.hook_refusal:
         return None
-    return Closed(BlockerKind.DETECTION_HOOK, context.vetoed, Advice.of(WaitUntil("the hook is called again")))
+    return Closed(BlockerKind.DETECTION_HOOK, context.hook_refusal, Advice.of(WaitUntil("the hook is called again")))
 
 
 def _forbidden(_: Finding, context: GateContext) -> Closed | None:

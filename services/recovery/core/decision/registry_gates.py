@@ -125,7 +125,7 @@ class GateContext:
         now: The time, by the clock that also timestamps the records.
         forbidden: Why consensus refused the last registration, as long as the reason has not changed.
         paused_until: When the pause by the brake ends; None = automatic recoveries are not paused.
-        vetoed: Why detection hooks block the recovery; empty if they do not.
+        hook_refusal: Why detection hooks block the recovery; empty if they do not.
         unrecorded: The back-off of the instance, if it is in no record; None = it has none.
     """
 
@@ -139,7 +139,7 @@ class GateContext:
     registry: Registry = field(default_factory=Registry)
     brake: Brake = field(default_factory=Brake)
     paused_until: datetime | None = None
-    vetoed: str = ""
+    hook_refusal: str = ""
     unrecorded: MemberRecord | None = None
 
     def open_record(self, cluster_id: str) -> JournalRecord | None:

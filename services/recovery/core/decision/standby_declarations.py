@@ -112,14 +112,14 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
     for server in servers:
         if server.group is not None:
             raise DeclarationRefused(f"{server.key} belongs to a Galera cluster or a replication group")
-        if server.reading.last_check_valid and (obstacle := _why_no_gtid(server, primary)):
-            raise DeclarationRefused(f"a standby needs GTIDs on all servers; {server.key}: {obstacle}")
+        if server.reading.last_check_valid and (refusal := _why_no_gtid(server, primary)):
+            raise DeclarationRefused(f"a standby needs GTIDs on all servers; {server.key}: {refusal}")
     for source in (primary, top):
         if (no_source := why_no_source(source)) or is_filtered(record.member(source.server_uuid), source):
-            obstacle = no_source[1] if no_source else "it has replication filters, or has replicated through some"
-            raise DeclarationRefused(f"{source.key} cannot pass on all transactions: {obstacle}")
-    if obstacle := why_not_replicate_from(top, primary):
-        raise DeclarationRefused(f"{top.key} cannot replicate from {primary.key}: {obstacle}")
+            refusal = no_source[1] if no_source else "it has replication filters, or has replicated through some"
+            raise DeclarationRefused(f"{source.key} cannot pass on all transactions: {refusal}")
+    if refusal := why_not_replicate_from(top, primary):
+        raise DeclarationRefused(f"{top.key} cannot replicate from {primary.key}: {refusal}")
     own = {server.key for server in servers}
     if len(top.channels) + len(top.upstreams) > 1 or any(channel.source not in own for channel in top.upstreams):
         raise DeclarationRefused(
@@ -136,14 +136,14 @@ def _why_no_gtid(server: Instance, primary: Instance) -> str:
 def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> set[InstanceKey]:
     """Return the joining servers that need a copy; refuse unless `rebuild` allows that."""
     top = joining[0]
-    if obstacle := _why_other_data(top, primary):
+    if refusal := _why_other_data(top, primary):
         if not _have_common_history(top, primary):
             raise DeclarationRefused(
                 f"{top.key} has never been a copy of {alias}: restore a backup of {alias} on its servers first"
             )
         if not rebuild:
             raise DeclarationRefused(
-                f"{obstacle}: --rebuild exports what {alias} lacks, and replaces all data of"
+                f"{refusal}: --rebuild exports what {alias} lacks, and replaces all data of"
                 f" {', '.join(str(server.key) for server in joining)} with a copy of {alias}"
             )
         return {server.key for server in joining}

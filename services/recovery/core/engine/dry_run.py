@@ -55,7 +55,7 @@ def plan(
     while commands:
         command = commands.popleft()
         machine.observe([model.server(server.key) for server in machine.to_read(command.step)], snapshot, now)
-        result = machine.objection(command.step) or command.assume(model)
+        result = machine.guard_refusal(command.step) or command.assume(model)
         if until_writable and command.promotes and result.done and machine.run.plan is not None:
             return machine.run.plan
         actions = machine.ended(result, snapshot, now)

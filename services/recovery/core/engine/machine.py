@@ -8,7 +8,7 @@ The runner and the dry run use the same machine. What differs between kinds of s
 
 - A command that changes a server is returned only together with the intent of its step, or after it. The end of one
   step and the intents of the next share a journal entry.
-- Before a command is executed, `objection` applies the guards to it.
+- Before a command is executed, `guard_refusal` applies the guards to it.
 - A new leader marks running steps as unknown and appends further ones, so the history shows which leader did what.
 - No other recovery of a cluster can be registered while one is open, so this one fences former primaries that return.
   The fence of a replaced primary does not wait for the readings with which a new leader resumes.
@@ -166,9 +166,9 @@ class RecoveryMachine:
 
     def _prepare(self, snapshot: TopologySnapshot, now: datetime) -> None:
         self.run.snapshot, self.run.now, self.run.phase_time = snapshot, now, now
-        if self.run.is_other_server(self.run.old_primary):
-            self.run.observe(self.run.old_primary)
-        self.run.has_agent &= not is_absent(self.run.old_primary)  # Its files are not those of the primary.
+        if self.run.is_other_server(self.run.subject):
+            self.run.observe(self.run.subject)
+        self.run.has_agent &= not is_absent(self.run.subject)  # Its files are not those of the primary.
         self._side_effects.replicas = tuple(replica.key for replica in snapshot.direct_replicas(self.recovery.failed))
 
     def registered(self, now: datetime) -> None:
@@ -279,7 +279,7 @@ class RecoveryMachine:
         whose port refused the last probe is read once: it may have started since, and another refusal is immediate.
 
         Args:
-            everything: Also those with a recent reading, to confirm an objection.
+            everything: Also those with a recent reading, to confirm a refusal.
         """
         run = self.run
         if step.instance is None:
@@ -306,7 +306,7 @@ class RecoveryMachine:
                 due_servers.append(member)
         return due_servers
 
-    def objection(self, step: Step) -> GuardResult | None:
+    def guard_refusal(self, step: Step) -> GuardResult | None:
         """Return the result of a step that would break an invariant; None: it may be executed."""
         if step.instance is None or not (
             self._establishes_primary(step) or step.discards_relay_log(self.run.server(step.instance))

@@ -44,7 +44,7 @@ class Refusal(enum.Enum):
     STANDBY = "standby"
 
     @property
-    def is_veto(self) -> bool:
+    def is_by_policy(self) -> bool:
         """Whether a limit of the policy rules out a replica that is otherwise fit."""
         return self in (Refusal.OTHER_DATA_CENTER, Refusal.OTHER_REGION, Refusal.LAGGING, Refusal.APPLIER_BEHIND)
 

@@ -18,7 +18,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.candidates.choice import Choice, choose, explain
-from services.recovery.core.candidates.eligibility import Veto, loss_veto, why_banned
+from services.recovery.core.candidates.eligibility import RefusedCandidate, loss_refusal, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, only_in_relay_log, outcome
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
 from services.recovery.core.model.advised import durability_command
@@ -33,7 +33,7 @@ from services.recovery.core.procedures.promotion import (
     take_choice,
     with_rollback,
 )
-from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
+from services.recovery.core.procedures.refusals import RefusedPlan, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
@@ -69,7 +69,7 @@ DEADLINE: Final = timedelta(minutes=5)
 """How long a failover waits for appliers that make progress while another replica could be promoted, if policy puts
 availability first."""
 _ROUNDS_PER_SERVER: Final = 3
-"""A replica can fail to catch up, meet an objection, and then fail to be promoted."""
+"""A replica can fail to catch up, meet a refusal, and then fail to be promoted."""
 FENCERS_HOLD: Final = timedelta(seconds=30)
 """The hold of a fence that may call an agent or fencing hooks."""
 _END_RESCUE_ATTEMPTS: Final = 40
@@ -83,7 +83,7 @@ class Failures:
     excluded: dict[InstanceKey, str] = field(default_factory=dict)
     stuck: dict[InstanceKey, str] = field(default_factory=dict)
     passed_over: set[InstanceKey] = field(default_factory=set)
-    objections: list[str] = field(default_factory=list)
+    refusals: list[str] = field(default_factory=list)
     rescued: set[InstanceKey] = field(default_factory=set)
 
     def __str__(self) -> str:
@@ -150,8 +150,8 @@ def _fence_and_freeze(run: Run, failures: Failures) -> Procedure[None]:
     """Fence the old primary, and stop the replicas from receiving; in later rounds, only those that came back."""
     situation, primary, is_first_round = run.situation(), run.old_primary, run.fence is None
     has_begun = run.recovery.last_step(StepKind.FENCE, primary.key) is not None
-    if situation.is_forced and not has_begun and (obstacle := why_not_forced(situation)):
-        raise Abort(obstacle[1], obstacle[0])
+    if situation.is_forced and not has_begun and (refusal := why_not_forced(situation)):
+        raise Abort(refusal[1], refusal[0])
     was_stopped = not situation.is_forced or run.is_done(StepKind.FENCE, primary.key)
     if has_begun and was_stopped and primary.takes_writes and not primary.stalled:
         raise Abort(f"{primary.key} takes writes again, and no replica was promoted")
@@ -300,8 +300,8 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         return promoted
     if isinstance(promoted, GuardResult) and promoted.refusal is PlanRefusal.NOT_ENABLED:
         raise Abort(promoted.error)
-    if isinstance(promoted, GuardResult) and promoted.error not in failures.objections:
-        failures.objections.append(promoted.error)  # The next round may remove its cause.
+    if isinstance(promoted, GuardResult) and promoted.error not in failures.refusals:
+        failures.refusals.append(promoted.error)  # The next round may remove its cause.
     else:
         failures.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
     return None
@@ -390,8 +390,8 @@ def plan_adoption(situation: Situation) -> Plan | None:
     if len(writers) != 1 or situation.target not in (None, writers[0].key):
         return None
     (writer,) = writers
-    if objection := _why_not_adopted(situation, writer):
-        return refused(situation, (), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, objection)
+    if refusal := _why_not_adopted(situation, writer):
+        return refused(situation, (), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, refusal)
     # It is compared as the replica that it was. On MariaDB, its own writes would count as those of the primary.
     replicated = writer.mariadb_gtid_state.replica_position if writer.mariadb_gtid_state else ""
     channels = writer.channels_in_use or (ReplicationChannel(primary.key, gtid_positioning=True),)
@@ -440,22 +440,22 @@ def _to_target(situation: Situation, choice: Choice, best: Outcome, target: Inst
     if target == situation.claimed and (reason := _why_needs_consent(situation, named)):
         return refused(situation, explain(choice, best), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
     wanted = outcome(choice.replica_set, named)
-    obstacle = _why_not_instead(choice, wanted, best)
-    if not obstacle:
+    refusal = _why_not_instead(choice, wanted, best)
+    if not refusal:
         return _promotion(situation, choice, wanted, "it was named")
     plan = _promotion(situation, choice, best)
     if plan.successor is None:
         return plan
-    reason = f"{target} cannot be promoted: {obstacle}; {plan.successor} is promoted instead"
+    reason = f"{target} cannot be promoted: {refusal}; {plan.successor} is promoted instead"
     return replace(plan, refusal=PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, refusal_reason=reason)
 
 
 def _why_not_instead(choice: Choice, wanted: Outcome, best: Outcome) -> str:
-    """Return why a certain replica cannot take the place of the best one; empty if it can. A veto is judged later."""
+    """Return why a certain replica cannot take the place of the best one; empty if it can. Policy is judged later."""
     key = wanted.candidate.key
     if key == best.candidate.key:
         return ""
-    if (refusal := choice.refusals.get(key)) and not refusal[0].is_veto:
+    if (refusal := choice.refusals.get(key)) and not refusal[0].is_by_policy:
         return refusal[1]
     if wanted.behind > best.behind:
         has_tried = key in choice.replica_set.without_donor
@@ -466,17 +466,17 @@ def _why_not_instead(choice: Choice, wanted: Outcome, best: Outcome) -> str:
 
 
 def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen: str = "") -> Plan:
-    """Return the plan that promotes a candidate, unless a veto forbids it."""
+    """Return the plan that promotes a candidate, unless the policy forbids it."""
     replica_set, successor = choice.replica_set, chosen.candidate
     own = replica_set.holdings.get(successor.key, Held(None, None))
     holdings = {**replica_set.holdings, successor.key: Held(chosen.has, own.errant, own.foreign)}
     loss = expected_loss(situation, successor, holdings if replica_set.by_gtid else None)
     listed = explain(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)
-    if forbidden := refusal if refusal and refusal[0].is_veto else _loss_veto(situation, successor, loss):
-        vetoed = replace(listed[0], verdict=CandidateVerdict.REFUSED, refusal=forbidden[0], reason=forbidden[1])
+    if forbidden := refusal if refusal and refusal[0].is_by_policy else _loss_refusal(situation, successor, loss):
+        hook_refusal = replace(listed[0], verdict=CandidateVerdict.REFUSED, refusal=forbidden[0], reason=forbidden[1])
         reason = f"{successor.key} would be promoted, but {forbidden[1]}"
-        return refused(situation, (vetoed, *listed[1:]), PlanRefusal.VETO, reason)
+        return refused(situation, (hook_refusal, *listed[1:]), PlanRefusal.VETO, reason)
     return situation.plan(
         successor.key,
         (),
@@ -488,26 +488,26 @@ def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen
     )
 
 
-def _loss_veto(situation: Situation, successor: Instance, loss: Loss) -> Veto | None:
+def _loss_refusal(situation: Situation, successor: Instance, loss: Loss) -> RefusedCandidate | None:
     if wait := why_wait_for_replicas(situation, successor, loss):
         return Refusal.LOSS, wait
     if situation.policy.is_strict and (is_unacknowledged(loss) or has_every_copy(situation, successor, loss)):
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):
         return None  # An operator has declared that its data will not return.
-    veto = loss_veto(loss, situation.policy)
-    if veto and situation.policy.is_strict and not situation.automatic:  # A blocker has its own remedy.
+    refusal = loss_refusal(loss, situation.policy)
+    if refusal and situation.policy.is_strict and not situation.automatic:  # A blocker has its own remedy.
         scope = situation.snapshot.scope_argument(situation.primary.cluster_id)
         remedy = f"{durability_command(scope, 'async')} accepts the loss; raise it again later"
-        return veto[0], f"{veto[1]}: {remedy}"
-    return veto
+        return refusal[0], f"{refusal[1]}: {remedy}"
+    return refusal
 
 
 def _no_candidate(situation: Situation, choice: Choice) -> Plan:
     """Return a plan without steps because no replica may be promoted, with the reason for each."""
     candidates = explain(choice, None)
     for candidate in candidates:
-        if candidate.refusal is not None and candidate.refusal.is_veto:
+        if candidate.refusal is not None and candidate.refusal.is_by_policy:
             reason = f"{candidate.instance} would be promoted, but {candidate.reason}"
             return refused(situation, candidates, PlanRefusal.VETO, reason)
     hints = _hint_at_refused(situation, candidates) + _hint_at_descendants(situation)
@@ -574,8 +574,8 @@ def plan_co_primary(situation: Situation) -> Plan:
     if not situation.policy.co_primary_must_promote_other and other.read_only is True:
         return _promotion(situation, choice, choice.best)
     wanted = outcome(choice.replica_set, other)
-    if obstacle := _why_not_instead(choice, wanted, choice.best):
-        reason = f"{other.key}, the other primary, must be promoted and cannot be: {obstacle}"
+    if refusal := _why_not_instead(choice, wanted, choice.best):
+        reason = f"{other.key}, the other primary, must be promoted and cannot be: {refusal}"
         return refused(situation, explain(choice, choice.best), PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED, reason)
     return _promotion(situation, choice, wanted, "it is the other primary")
 
@@ -589,13 +589,13 @@ def plan_forced(situation: Situation) -> Plan:
     return plan_failover(situation.with_policy(patient))
 
 
-def why_not_forced(situation: Situation) -> Obstacle | None:
+def why_not_forced(situation: Situation) -> RefusedPlan | None:
     """Return why a requested failover is refused before it changes anything; None if it is not."""
     if (adoption := plan_adoption(situation)) is not None and adoption.successor is not None:
         return None  # The second primary is the one to publish.
-    obstacle = why_no_primary(situation)
-    if obstacle is not None or situation.kind is not RecoveryKind.FORCED_TAKEOVER:
-        return obstacle
+    refusal = why_no_primary(situation)
+    if refusal is not None or situation.kind is not RecoveryKind.FORCED_TAKEOVER:
+        return refusal
     if situation.target is None:
         return PlanRefusal.SUCCESSOR_NOT_INDICATED, "name the replica to promote"
     if situation.primary.read_only and not situation.cluster.is_closed:
@@ -603,7 +603,7 @@ def why_not_forced(situation: Situation) -> Obstacle | None:
     return None
 
 
-def why_no_primary(situation: Situation, besides: InstanceKey | None = None) -> Obstacle | None:
+def why_no_primary(situation: Situation, besides: InstanceKey | None = None) -> RefusedPlan | None:
     """Return why an instance is not the only primary of its cluster, apart from `besides`; None if it is.
 
     Besides the server in the directory, a server does not count as primary if it does not respond, or if it is

@@ -29,7 +29,7 @@ def _set_read_only(run: Run) -> Procedure[bool]:
     These servers stay in service. A fence of MariaDB would refuse even the temporary tables of readers, and one of
     MySQL disables semi-sync.
     """
-    server = run.old_primary
+    server = run.subject
     is_primary = run.cluster.role_of(server.key) is Role.PRIMARY  # A power cut may have restored its channel.
     is_replica = bool(server.sources) and not is_primary and server.key not in run.situation().cluster.replaced
     is_closed_primary = run.cluster.is_closed and is_primary
@@ -39,7 +39,7 @@ def _set_read_only(run: Run) -> Procedure[bool]:
 
 
 def fence(run: Run) -> Procedure[FenceResult]:
-    server = run.old_primary
+    server = run.subject
     has_tried = run.recovery.last_step(StepKind.MAKE_READ_ONLY) is not None
     fenced = yield from execute(fence_step(server, is_held_up=has_tried and is_held_up_by_own_commits(server)))
     if not isinstance(fenced, FenceResult) or not fenced.done:
@@ -52,7 +52,7 @@ def fence_and_compare(run: Run) -> Procedure[None]:
     verified = yield from execute(verify_step(run.recovery.successor))
     situation = run.situation()
     fenced = replace(fenced, reading=fenced.reading and situation.as_writer(fenced.reading))
-    primary = verified.reading and situation.with_waiting_commits(verified.reading, run.old_primary)
+    primary = verified.reading and situation.with_waiting_commits(verified.reading, run.subject)
     loss, extra = actual_loss(run.recovery, fenced, primary, run.cluster)
     run.update(loss=loss, extra=extra)
     yield from check_rows(run)

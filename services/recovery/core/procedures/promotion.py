@@ -89,8 +89,8 @@ def _refuse_writes(replica: Instance) -> SetReadOnly:
 def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
     """Abort early if the single-writer guard would object later, by what is known now."""
     situation = run.situation()
-    if objection := why_second_writer(possible_writers(situation, writer), automatic=situation.automatic):
-        raise Abort(objection, PlanRefusal.PRIMARY_NOT_UNIQUE)
+    if refusal := why_second_writer(possible_writers(situation, writer), automatic=situation.automatic):
+        raise Abort(refusal, PlanRefusal.PRIMARY_NOT_UNIQUE)
 
 
 def take_choice(run: Run, plan: Plan) -> None:

@@ -15,7 +15,7 @@ from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.reconcile import outranks_copy
-from services.recovery.core.procedures.refusals import Obstacle, refused
+from services.recovery.core.procedures.refusals import RefusedPlan, refused
 from services.recovery.core.procedures.rejoin import attach, compare_copy, detach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
@@ -59,11 +59,7 @@ def rebuild(run: Run) -> Procedure[None]:
         yield from require(verify_step(run.recovery.successor))
         # A backup may end with a writer that the primary no longer knows, so only a proven difference counts.
         extra = _errant(run)
-        if (
-            errant := extra.transactions
-            if isinstance(extra, Has)
-            else written_as_replica(run.old_primary, run.successor)
-        ):
+        if errant := extra.transactions if isinstance(extra, Has) else written_as_replica(run.subject, run.successor):
             clients = f"if privileged clients write to {server}, stop them first"
             raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks; {clients}")
         yield from attach(run)
@@ -97,11 +93,11 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
 
     # The record keeps the comparison from before a former leader's copy, which may have deleted the transactions.
     yield from fence(run) if run.recovery.last_step(StepKind.COPY) else fence_and_compare(run)
-    exported, position = _errant(run), run.old_primary.executed_gtid_set
+    exported, position = _errant(run), run.subject.executed_gtid_set
     is_limited = run.options.only_unacknowledged and not run.recovery.last_step(StepKind.COPY)
     if is_limited and not is_unacknowledged_surplus(exported, run.cluster.record_at(run.recovery.failed)):
         raise Abort("it has further errant transactions, which clients may have seen committed")
-    if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
+    if run.subject.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
         step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
         yield from require(ExportCommand(step, rewound=record.rewound, rewind_id=record.rewind_id) if record else step)
 
@@ -109,7 +105,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     yield from fence(run)
     yield from require(verify_step(run.recovery.successor))
     errant = _errant(run)
-    has_moved = isinstance(errant, Unknown) and run.old_primary.executed_gtid_set != position
+    has_moved = isinstance(errant, Unknown) and run.subject.executed_gtid_set != position
     if has_moved or (isinstance(errant, Has) and errant != exported):
         raise Abort(
             f"its errant transactions have changed during the export;"
@@ -129,7 +125,7 @@ def _detach_uncompared(run: Run) -> Procedure[None]:
 
 def _errant(run: Run) -> Comparison:
     """Return what only the server has; MySQL sends a commit to replicas before it counts as executed."""
-    match compare(run.situation().as_writer(run.old_primary), run.successor):
+    match compare(run.situation().as_writer(run.subject), run.successor):
         case Has(MysqlGtidSet() as transactions):
             return Has(errant) if (errant := transactions.without_uuids([run.successor.server_uuid])) else Same()
         case comparison:
@@ -141,9 +137,9 @@ def plan_rebuild(situation: Situation) -> Plan:
     if situation.target is None:
         reason = f"the primary for {situation.failed} is not known; for a blank server, name a cluster with --cluster"
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_FOUND, reason)
-    server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
-    if obstacle := _why_needed(server, primary, situation) or why_not_attach(server, primary, situation):
-        return refused(situation, (), *obstacle)
+    server, primary = situation.subject, instance_of(situation.snapshot, situation.target)
+    if refusal := _why_needed(server, primary, situation) or why_not_attach(server, primary, situation):
+        return refused(situation, (), *refusal)
     if situation.automatic and outranks_copy(replace(situation, failed=primary.key), server.key):
         return refused(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")
 
@@ -197,7 +193,7 @@ def is_cloned(dialect: Dialect, policy: Policy) -> bool:
     return not (dialect.mariadb or dialect.version < _FIRST_CLONE or policy.rebuild_by_hook)
 
 
-def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+def _why_needed(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
     """Return why a cluster cannot do without a server and its data."""
     replicas = situation.snapshot.direct_replicas(server.key)
     is_followed = any(replica.reading.last_check_valid and replica.replicating for replica in replicas)

@@ -99,8 +99,8 @@ def plan_reconcile(situation: Situation) -> Plan:
     primary = situation.primary
     if not situation.cluster.is_serving(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} is not a writable primary")
-    if not situation.cluster.remembered.strict and (obstacle := why_unattainable(situation)):
-        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
+    if not situation.cluster.remembered.strict and (refusal := why_unattainable(situation)):
+        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
     return situation.plan(primary.key, (step for step in _steps(situation) if step.operations), NO_PROMOTION)
 
 

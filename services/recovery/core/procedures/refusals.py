@@ -10,7 +10,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, Plan, PlanRefusal, PromotionCandidate
 from services.shared.topology.key import InstanceKey
 
-Obstacle = tuple[PlanRefusal, str]
+RefusedPlan = tuple[PlanRefusal, str]
 _WITHOUT_PROMOTION = Loss(LossState.UNKNOWN, "", "no replica may be promoted")
 
 

@@ -17,7 +17,7 @@ from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.in_order import in_order
-from services.recovery.core.procedures.refusals import Obstacle, refused
+from services.recovery.core.procedures.refusals import RefusedPlan, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.durability import awaited_servers, before_writes
@@ -64,7 +64,7 @@ def rejoin(run: Run) -> Procedure[None]:
 
 
 def attach(run: Run) -> Procedure[None]:
-    yield from in_order(run, [attach_step(run.old_primary, run.successor.key)])
+    yield from in_order(run, [attach_step(run.subject, run.successor.key)])
 
 
 def compare_copy(
@@ -73,7 +73,7 @@ def compare_copy(
     """Check the tables of a fenced copy. It may have the channel of its donor, which a faulty one must not keep."""
     if run.is_done(StepKind.COMPARE):
         return
-    if run.old_primary.channels:
+    if run.subject.channels:
         yield from detach(run)
         yield from fence(run)
     step = Step(0, StepKind.COMPARE, run.recovery.failed, source=source)
@@ -82,8 +82,8 @@ def compare_copy(
 
 def detach(run: Run) -> Procedure[None]:
     """Remove the channels of the server: it is then no candidate of a failover, and acknowledges nothing."""
-    if operations := sequences.remove_channels(run.old_primary):
-        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
+    if operations := sequences.remove_channels(run.subject):
+        yield from require(step_on(run.subject, StepKind.DETACH, operations))
 
 
 def _plan_of(run: Run) -> Plan:
@@ -100,13 +100,13 @@ def plan_rejoin(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.VETO, reason)
     if situation.target is None:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_FOUND, "the current primary of its cluster is not known")
-    server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
+    server, primary = situation.subject, instance_of(situation.snapshot, situation.target)
     if server.key == primary.key:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} is the current primary")
     if primary.key in server.sources and server.replicating and server.read_only and not silence(server):
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} already replicates from {primary.key}")
-    if obstacle := why_not_attach(server, primary, situation) or why_data_differs(server, primary, situation):
-        return refused(situation, (), *obstacle)
+    if refusal := why_not_attach(server, primary, situation) or why_data_differs(server, primary, situation):
+        return refused(situation, (), *refusal)
     loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
     of_primary = replace(situation, failed=primary.key)
     steps = [*_import_steps(server, of_primary), attach_step(server, primary.key)]
@@ -123,7 +123,7 @@ def _is_last_awaited_replica(server: Instance, of_primary: Situation) -> bool:
     return is_enough and is_indirect and any(awaited.key == server.key for awaited in awaited_servers(of_primary))
 
 
-def why_not_attach(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+def why_not_attach(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
     """Return why a server cannot become a replica of the primary now, whatever is in its tables."""
     if silent := silence(server):
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{server.key} {silent}"
@@ -147,12 +147,12 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
     for source in server.sources:
         if only_copy := why_only_copy(server, source, [primary]):
             return PlanRefusal.QUARANTINED, only_copy
-    if objection := why_not_replicate_from(server, primary, situation.policy):
-        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{server.key} cannot replicate from {primary.key}: {objection}"
+    if refusal := why_not_replicate_from(server, primary, situation.policy):
+        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{server.key} cannot replicate from {primary.key}: {refusal}"
     return None
 
 
-def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
     """Return why a server cannot follow the primary with the data that it has."""
     known, rebuild = situation.extra, f"`primacy server rebuild {server.key}`"
     if situation.cluster.is_forked(server):

@@ -170,7 +170,7 @@ def plan_moves(
 def plan_intermediate(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead intermediate primary, as if it were dead now."""
     situation = replace(situation, cluster=situation.cluster.within_subcluster_of(situation.failed))
-    failed = situation.primary
+    failed = situation.subject
     above = _healthy_above(situation)
     siblings = _siblings(situation)
     listed = {sibling.key: _entry(sibling, situation) for sibling in siblings}
@@ -192,7 +192,7 @@ def _resolve(
     situation: Situation, moves: Moves, sibling: Instance | None, above: Instance | None
 ) -> InstanceKey | None:
     """Assign a source to every replica; return the server that replaces the dead one, or None."""
-    here = sibling is not None and sibling.data_center == situation.primary.data_center
+    here = sibling is not None and sibling.data_center == situation.subject.data_center
     if sibling is not None and here and moves.all_to(situation, sibling):
         return sibling.key
     leader = _regroup(situation, moves)
@@ -211,7 +211,7 @@ def _regroup(situation: Situation, moves: Moves) -> InstanceKey | None:
     """Re-point the remaining replicas to the best of them; return it if no other server was chosen before."""
     if len(moves.left) < 2:
         return None  # Orchestrator counts a single replica as its own leader, but no replica would replicate from it.
-    best = choose_source(situation.primary, moves.left, situation.cluster).best
+    best = choose_source(situation.subject, moves.left, situation.cluster).best
     if best is None:
         return None
     leader = best.candidate
@@ -227,7 +227,7 @@ def _regroup(situation: Situation, moves: Moves) -> InstanceKey | None:
 def _healthy_above(situation: Situation) -> Instance | None:
     """Return the nearest server above the dead one that responds; None = none is known."""
     seen = {situation.failed}
-    here = situation.primary
+    here = situation.subject
     while here.sources and here.sources[0] not in seen:
         here = instance_of(situation.snapshot, here.sources[0])
         seen.add(here.key)
@@ -238,7 +238,7 @@ def _healthy_above(situation: Situation) -> Instance | None:
 
 def _siblings(situation: Situation) -> list[Instance]:
     """Return the other replicas of the dead server's source: those with most replicas first, then the most advanced."""
-    failed = situation.primary
+    failed = situation.subject
     if not failed.sources:
         return []
     beside = [sibling for sibling in situation.snapshot.direct_replicas(failed.sources[0]) if sibling.key != failed.key]
@@ -272,7 +272,7 @@ def _entry(sibling: Instance, situation: Situation) -> PromotionCandidate:
 
 
 def _why_no_place(sibling: Instance, situation: Situation) -> tuple[Refusal, str] | None:
-    failed = situation.primary
+    failed = situation.subject
     if silent := silence(sibling):
         return Refusal.UNREACHABLE, f"it {silent}"
     if not sibling.replicating:
@@ -317,7 +317,7 @@ def is_group_member(instance: Instance) -> bool:
 
 def plan_group_member(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead group member, as if it were dead now."""
-    failed = situation.primary
+    failed = situation.subject
     members = _other_members(situation)
     weighed = {member.key: _group_entry(member) for member in members}
     listed = tuple(weighed.values())
@@ -336,7 +336,7 @@ def plan_group_member(situation: Situation) -> Plan:
 
 
 def _why_nowhere(situation: Situation, members: list[Instance], moves: Moves) -> str:
-    if not is_group_member(situation.primary):
+    if not is_group_member(situation.subject):
         return f"{situation.failed} is not known to be a member of a replication group"
     if not members:
         return f"no other member of the group of {situation.failed} is known"
@@ -346,7 +346,7 @@ def _why_nowhere(situation: Situation, members: list[Instance], moves: Moves) ->
 
 def _other_members(situation: Situation) -> list[Instance]:
     """Return the other members of the dead server's group, in order of preference."""
-    group = situation.primary.group
+    group = situation.subject.group
     if group is None or not group.name:
         return []
     others = [

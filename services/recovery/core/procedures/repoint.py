@@ -181,10 +181,10 @@ def check_place(cluster: Cluster, replica: Instance, target: Instance) -> None:
 
 
 def check_source(replica: Instance, target: Instance, policy: Policy) -> None:
-    objection = why_not_replicate_from(replica, target, policy)
-    if objection:
+    refusal = why_not_replicate_from(replica, target, policy)
+    if refusal:
         raise Refused(
-            ChangeRefusal.CANNOT_REPLICATE_FROM, f"{replica.key} cannot replicate from {target.key}: {objection}"
+            ChangeRefusal.CANNOT_REPLICATE_FROM, f"{replica.key} cannot replicate from {target.key}: {refusal}"
         )
 
 

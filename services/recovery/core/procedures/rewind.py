@@ -45,7 +45,7 @@ def check_rows(run: Run) -> Procedure[None]:
         Abort: The server or its agent did not respond, so the check must be repeated.
     """
     record, loss = run.cluster.record_at(run.recovery.failed), run.recovery.loss
-    if record is None or loss is None or loss.gtid_set or not needs_row_check(record, run.old_primary):
+    if record is None or loss is None or loss.gtid_set or not needs_row_check(record, run.subject):
         return
     step = Step(0, StepKind.CHECK_ROWS, run.recovery.failed)
     result = yield from execute(

@@ -119,8 +119,14 @@ class Run:
         return tuple(map(self.server, keys))
 
     @property
-    def old_primary(self) -> Instance:
+    def subject(self) -> Instance:
+        """The server that the recovery is about, such as the one to fence, rejoin or rebuild."""
         return self.server(self.recovery.failed)
+
+    @property
+    def old_primary(self) -> Instance:
+        """The subject of a failover or a switchover."""
+        return self.subject
 
     @property
     def successor(self) -> Instance:

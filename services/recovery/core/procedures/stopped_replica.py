@@ -31,7 +31,7 @@ def start_stopped_replica(run: Run) -> Procedure[None]:
 
 def plan_stopped_replica(situation: Situation) -> Plan:
     """Plan the start of the situation's server. Nothing is undone: a further stop would look like an operator's."""
-    replica = situation.primary
+    replica = situation.subject
     record = situation.cluster.record_at(replica.key) or MemberRecord(replica.server_uuid, replica.key, Role.REPLICA)
     if steps := reconnection(situation, replica):
         return situation.plan(replica.sources[0], steps, NO_PROMOTION)

@@ -15,7 +15,13 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.candidates.choice import Choice, choose, explain
-from services.recovery.core.candidates.eligibility import loss_veto, veto, why_banned, why_broken, why_no_source
+from services.recovery.core.candidates.eligibility import (
+    loss_refusal,
+    policy_refusal,
+    why_banned,
+    why_broken,
+    why_no_source,
+)
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
@@ -33,7 +39,7 @@ from services.recovery.core.procedures.promotion import (
     take_choice,
     with_rollback,
 )
-from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
+from services.recovery.core.procedures.refusals import RefusedPlan, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
 from services.recovery.core.safety.loss import why_crash_may_lose
@@ -228,24 +234,24 @@ def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
     choice = choose(ReplicaSet(situation.primary, situation.replicas, situation.cluster, is_switchover=True))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
-    obstacle = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
+    refusal = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
     if partner is not None:
-        obstacle = obstacle or _why_not_in_pair(situation, partner)
+        refusal = refusal or _why_not_in_pair(situation, partner)
         situation = replace(situation, target=partner.key)
-    if obstacle is not None:
-        return refused(situation, explain(choice, choice.best), *obstacle)
-    targets, obstacle = _targets(situation, choice)
+    if refusal is not None:
+        return refused(situation, explain(choice, choice.best), *refusal)
+    targets, refusal = _targets(situation, choice)
     for target in targets:
         if (problem := _why_not_to(situation, choice, target)) is None:
             result = _outcome(situation, choice, target)
             if (problem := _why_siblings_stay(situation, result)) is None:
                 return _plan(situation, choice, result)
-        obstacle = obstacle or problem  # The reason for the best replica is the most useful one.
-    assert obstacle is not None
-    return refused(situation, explain(choice, choice.best), *obstacle)
+        refusal = refusal or problem  # The reason for the best replica is the most useful one.
+    assert refusal is not None
+    return refused(situation, explain(choice, choice.best), *refusal)
 
 
-def _why_not_in_pair(situation: Situation, partner: Instance) -> Obstacle | None:
+def _why_not_in_pair(situation: Situation, partner: Instance) -> RefusedPlan | None:
     """Return why two co-primaries cannot exchange their roles. Both keep their channels, so no other is promoted."""
     primary = situation.primary
     if situation.target not in (None, partner.key):
@@ -262,7 +268,7 @@ def _why_not_in_pair(situation: Situation, partner: Instance) -> Obstacle | None
     return None
 
 
-def _why_not_healthy(situation: Situation) -> Obstacle | None:
+def _why_not_healthy(situation: Situation) -> RefusedPlan | None:
     primary = situation.primary
     if not primary.reading.last_check_valid:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
@@ -273,7 +279,7 @@ def _why_not_healthy(situation: Situation) -> Obstacle | None:
     return None
 
 
-def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...], Obstacle | None]:
+def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...], RefusedPlan | None]:
     replicas = situation.replicas
     if not replicas:
         return (), (PlanRefusal.NO_REPLICAS, f"{situation.failed} has no replicas")
@@ -291,7 +297,7 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
     allowed = (
         replica
         for replica in choice.ordered
-        if (replica.key not in choice.refusals or choice.refusals[replica.key][0].is_veto)
+        if (replica.key not in choice.refusals or choice.refusals[replica.key][0].is_by_policy)
         and not why_no_source(replica)
     )
     targets = tuple(sorted(allowed, key=lambda replica: replica.key != best))
@@ -299,7 +305,7 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
     return targets, None if targets else (PlanRefusal.SUCCESSOR_NOT_DEDUCIBLE, reason)
 
 
-def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
+def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> RefusedPlan | None:
     banned = why_banned(target, situation.cluster)
     if standby := situation.cluster.standby_of(target.key):
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} belongs to a standby: name it, with --to {standby}"
@@ -334,7 +340,7 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
         reason = f"it has errant transactions ({abbreviated(str(surplus))}); {remedy}"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     policy, loss = situation.policy, _loss(situation, target)
-    if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(loss, policy):
+    if forbidden := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
     return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
 
@@ -381,7 +387,7 @@ def _why_other_source(situation: Situation, target: Instance) -> str:
     return f"{target.key} replicates from server {channel.source_uuid}, and {primary.key} is {primary.server_uuid}"
 
 
-def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named: str) -> Obstacle | None:
+def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named: str) -> RefusedPlan | None:
     """Return why a lag prevents the switchover; an unknown lag does, unless the relay log is applied."""
     channel = channel_from(target, situation.failed)
     assert channel is not None
@@ -441,7 +447,7 @@ def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> s
     return lagging[1] if lagging is not None else ""
 
 
-def _why_siblings_stay(situation: Situation, result: Outcome) -> Obstacle | None:
+def _why_siblings_stay(situation: Situation, result: Outcome) -> RefusedPlan | None:
     stay = [sibling.key for sibling in situation.replicas if sibling.key in result.lost and sibling.downtime is None]
     if not stay:
         return None

@@ -54,7 +54,7 @@ def reconcile_upstreams(run: Run) -> Procedure[None]:
         try:
             yield from require(step)
         except Abort:
-            for restart in _restart_steps(situation.primary, [step]):
+            for restart in _restart_steps(situation.subject, [step]):
                 yield from execute(restart)
             raise
     run.end(RecoveryState.SUCCEEDED)
@@ -64,9 +64,9 @@ def plan_upstreams(situation: Situation) -> Plan:
     """Plan the upstreams of the situation's server; its target is the primary, by default the same server."""
     primary = situation.target or situation.failed
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
-    steps = upstream_steps(situation.primary, situation.cluster, is_primary=is_primary, starts=is_resumed)
-    steps += _restart_steps(situation.primary, situation.steps)
-    if not is_primary and situation.primary.read_only and situation.primary.semi_sync.source_enabled:
+    steps = upstream_steps(situation.subject, situation.cluster, is_primary=is_primary, starts=is_resumed)
+    steps += _restart_steps(situation.subject, situation.steps)
+    if not is_primary and situation.subject.read_only and situation.subject.semi_sync.source_enabled:
         # The applier of a former primary cannot stop while it waits for a replica.
         steps = [replace(step, operations=(SetSemiSync(source=False), *step.operations)) for step in steps]
     return situation.plan(primary, steps, NO_PROMOTION)

@@ -239,8 +239,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         AcknowledgedState.AT_ONCE if at_once else AcknowledgedState.UNKNOWN, found_time=now
     )
     last, seen_time, timeout = executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
-    if objection := _why_not_semi_sync(primary, now):
-        return unknown, objection
+    if refusal := _why_not_semi_sync(primary, now):
+        return unknown, refusal
     wait_start = _timeout_start(primary)
     if last is None or primary.flavor is None or seen_time is None or timeout is None or wait_start is None:
         return unknown, "the executed GTID set of the failed primary was never read"

@@ -1,4 +1,4 @@
-"""Decides whether one instance may replicate from another: the first objection is returned.
+"""Decides whether one instance may replicate from another: the first refusal is returned.
 
 Lag, downtime, errant GTIDs and data centre do not matter here; `candidates/outcome.py`, which knows the GTID sets,
 checks whether the source still has the transactions that the replica lacks.
@@ -53,7 +53,7 @@ def configured_delay(instance: Instance) -> timedelta:
     return max((channel.sql_delay for channel in instance.channels), default=timedelta())
 
 
-def _objections(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
+def _refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
     if replica.key == source.key:
         yield "it is the same instance"
     if not source.log_bin:
@@ -85,7 +85,7 @@ def why_not_replicate_from(
     Args:
         promoted: The source is about to be promoted: after that it logs all its changes.
     """
-    return next(_objections(replica, source, policy, promoted), "")
+    return next(_refusals(replica, source, policy, promoted), "")
 
 
 def would_be_refused(has: GtidSet, source: Instance, of_source: GtidSet) -> bool:

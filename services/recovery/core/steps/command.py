@@ -59,8 +59,8 @@ class GuardResult(StepResult):
     refusal: PlanRefusal
 
     @classmethod
-    def of(cls, step: Step, refusal: PlanRefusal, objection: str) -> GuardResult:
-        return cls(step.number, StepState.FAILED, error=objection, refusal=refusal)
+    def of(cls, step: Step, refusal: PlanRefusal, reason: str) -> GuardResult:
+        return cls(step.number, StepState.FAILED, error=reason, refusal=refusal)
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,7 @@ class _ClusterLogins:
     problems: dict[InstanceKey, Condition] = field(default_factory=dict)
     users: dict[InstanceKey, list[ReplicationUser]] = field(default_factory=dict)
     account_problem: Condition | None = None
-    rebuild_obstacles: dict[InstanceKey, str] = field(default_factory=dict)
+    rebuild_refusals: dict[InstanceKey, str] = field(default_factory=dict)
 
     @property
     def problem(self) -> Condition | None:
@@ -107,13 +107,13 @@ class LoginChecks:
         return {cluster_id: problem for cluster_id, logins in self._clusters.items() if (problem := logins.problem)}
 
     @property
-    def rebuild_obstacles(self) -> dict[str, str]:
+    def rebuild_refusals(self) -> dict[str, str]:
         """The first reason why a clone would fail, with the remedy, for each cluster that has one."""
         return {
-            cluster_id: obstacle
+            cluster_id: refusal
             for cluster_id, logins in self._clusters.items()
             for server in reversed(logins.servers)
-            if (obstacle := logins.rebuild_obstacles.get(server.key))
+            if (refusal := logins.rebuild_refusals.get(server.key))
         }
 
     async def run(self) -> NoReturn:
@@ -190,7 +190,7 @@ class LoginChecks:
             if isinstance(result, Condition):
                 logins.problems[server.key] = result
                 break  # Further refused logins would add nothing, and count towards a lock of the account.
-            logins.users[server.key], logins.rebuild_obstacles[server.key] = result
+            logins.users[server.key], logins.rebuild_refusals[server.key] = result
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
@@ -236,11 +236,11 @@ class LoginChecks:
                 ):
                     return problem
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
-                obstacle = ""
+                refusal = ""
                 if is_cloned(session.dialect, policy):
-                    obstacle = session.why_cannot_receive() or session.why_cannot_donate()
-                    obstacle = obstacle or (_why_tables_not_cloned(session, server) if server.leads else "")
-                return _Login([ReplicationUser.of(row) for row in rows], obstacle)
+                    refusal = session.why_cannot_receive() or session.why_cannot_donate()
+                    refusal = refusal or (_why_tables_not_cloned(session, server) if server.leads else "")
+                return _Login([ReplicationUser.of(row) for row in rows], refusal)
         except KeyRefused:
             return key_changed(self._node.name, server.key)
         except MysqlError as error:

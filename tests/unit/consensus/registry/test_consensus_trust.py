@@ -16,7 +16,7 @@ from services.consensus.core.raft.model import Configuration, RaftMember, config
 from services.consensus.core.state.commands import Command, Origin
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.registry import Item
-from services.consensus.core.state.trust import key_objection, trusted_signers
+from services.consensus.core.state.trust import key_refusal, trusted_signers
 from services.shared.runtime.certificates import Signer, key_id, new_key, signer_record
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
@@ -69,7 +69,7 @@ def test_neither_its_invitation_nor_its_id_brings_a_removed_signer_back() -> Non
         apply(machine, configuration_of(map(RaftMember, member_ids)))
     for state in (machine, Machine(machine.mark, machine.tables())):
         assert not is_trusted(state)
-        assert key_objection(state.registry, KEY, ()) == "it was revoked"
+        assert key_refusal(state.registry, KEY, ()) == "it was revoked"
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Detection hooks: once per detection, by whoever leads; and what a veto of theirs means."""
+"""Detection hooks: once per detection, by whoever leads; and what a refusal of theirs means."""
 
 from __future__ import annotations
 
@@ -125,26 +125,26 @@ def test_detection_whose_hooks_were_not_called_is_told_again() -> None:
 
 def test_veto_lasts_until_hooks_have_ended_well() -> None:
     watch = Watch()
-    assert watch.detections.veto(FINDING) == "its detection hooks are still running"
+    assert watch.detections.refusal(FINDING) == "its detection hooks are still running"
     watch.sees(FINDING)
-    assert watch.detections.veto(FINDING) == "its detection hooks are still running"
+    assert watch.detections.refusal(FINDING) == "its detection hooks are still running"
     watch.detections.ended(FINDING, "hook x failed")
-    assert watch.detections.veto(FINDING) == "hook x failed"
+    assert watch.detections.refusal(FINDING) == "hook x failed"
     watch.detections.ended(FINDING)
-    assert watch.detections.veto(FINDING) == ""
+    assert watch.detections.refusal(FINDING) == ""
 
 
 def test_hooks_that_vetoed_are_asked_again_after_pauses_that_grow() -> None:
     watch = Watch()
     watch.sees(FINDING)
-    watch.detections.ended(FINDING, "hook x failed", vetoed_at=watch.now)
+    watch.detections.ended(FINDING, "hook x failed", refused_at=watch.now)
     assert watch.sees(FINDING, after=4 * SECOND) == []
     assert watch.sees(FINDING) == ["DeadMaster"]
-    watch.detections.ended(FINDING, "hook x failed", vetoed_at=watch.now)
+    watch.detections.ended(FINDING, "hook x failed", refused_at=watch.now)
     assert watch.sees(FINDING, after=9 * SECOND) == []
     assert watch.sees(FINDING) == ["DeadMaster"]
     watch.detections.ended(FINDING)
-    assert watch.detections.veto(FINDING) == ""
+    assert watch.detections.refusal(FINDING) == ""
     assert watch.sees(FINDING, after=HOUR / 2) == []
 
 

@@ -59,7 +59,7 @@ async def publishing(wanted: Wanted, proxies: Sequence[ProxysqlStandIn]) -> Asyn
             await running
 
 
-async def test_writer_follows_a_failover_on_each_server_and_drift_is_repaired() -> None:
+async def test_writer_follows_a_failover_on_each_server_and_difference_is_repaired() -> None:
     with proxysql_stand_in() as first, proxysql_stand_in() as second:
         first.answer(
             "INSERT INTO mysql_servers (hostgroup_id, hostname, port, max_connections) VALUES (10, 'db1', 3306, 77)"

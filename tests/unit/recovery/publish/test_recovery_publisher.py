@@ -83,7 +83,7 @@ async def test_store_is_left_alone_between_changes() -> None:
         assert store.reads == 3
 
 
-async def test_drift_is_repaired_without_any_change() -> None:
+async def test_difference_is_repaired_without_any_change() -> None:
     store = FakeStore()
     async with running(Directory(store, timedelta(milliseconds=10))):
         await says(store, "db1:3306")

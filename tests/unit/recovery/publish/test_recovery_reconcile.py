@@ -61,7 +61,7 @@ def test_new_primary_replaces_the_one_before() -> None:
 
 
 @pytest.mark.parametrize(
-    "drift",
+    "difference",
     [
         pytest.param({"": "db9:3306"}, id="another endpoint"),
         pytest.param({"port": "3307"}, id="another port"),
@@ -69,8 +69,8 @@ def test_new_primary_replaces_the_one_before() -> None:
         pytest.param({"ipv4": "10.9.9.9"}, id="an address the host does not have"),
     ],
 )
-def test_drift_is_repaired(drift: dict[str, str]) -> None:
-    assert written({**RIGHT, **drift}) == {"token": "40", **{name: RIGHT[name] for name in drift}}
+def test_difference_is_repaired(difference: dict[str, str]) -> None:
+    assert written({**RIGHT, **difference}) == {"token": "40", **{name: RIGHT[name] for name in difference}}
 
 
 def test_value_that_is_gone_comes_back() -> None:

@@ -155,21 +155,21 @@ def _choose_intermediate(
     """Return the replica that becomes the source of the others, and those that must stay, with the reason."""
     is_alive = source.reading.last_check_valid
     choice = choose_source(source, replicas, context.cluster)
-    objections = []
+    refusals = []
     best = choice.best and choice.best.candidate.key
     for replica in sorted(choice.ordered, key=lambda replica: replica.key != best):
         if replica.key in choice.refusals:
-            objections.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
+            refusals.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
         elif choice.replica_set.holdings[replica.key].errant:
-            objections.append(f"{replica.key}: its errant transactions would spread")
+            refusals.append(f"{replica.key}: its errant transactions would spread")
         elif not (replica.replicating if is_alive else replica.channels[0].sql_state is ThreadState.ON):
-            objections.append(f"{replica.key}: it does not replicate")
+            refusals.append(f"{replica.key}: it does not replicate")
         else:
             # A replica that is ahead stays below a dead source, where a failover finds its transactions.
             return replica, {} if is_alive else outcome(choice.replica_set, replica).lost
     raise Refused(
         ChangeRefusal.CANNOT_REPLICATE_FROM,
-        f"no replica of {source.key} can be the source of the others: {'; '.join(objections)}",
+        f"no replica of {source.key} can be the source of the others: {'; '.join(refusals)}",
     )
 
 

@@ -245,8 +245,8 @@ def _situation(context: ChangeContext, instance: Instance) -> Situation:
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     """Check that an instance has the role of the primary, and that the guards would not object."""
-    if objection := why_never_writable(instance):
-        raise Refused(ChangeRefusal.GROUP_MEMBER, f"{objection}: let it join the group again")
+    if refusal := why_never_writable(instance):
+        raise Refused(ChangeRefusal.GROUP_MEMBER, f"{refusal}: let it join the group again")
     if _has_source(context, instance):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
@@ -257,18 +257,18 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
             ChangeRefusal.SECOND_WRITER, f"the primary of the cluster is {context.primary}; use a switchover instead"
         )
     situation = _situation(context, instance)
-    if objection := why_second_writer(possible_writers(situation, instance.key)):
-        raise Refused(ChangeRefusal.SECOND_WRITER, objection)
+    if refusal := why_second_writer(possible_writers(situation, instance.key)):
+        raise Refused(ChangeRefusal.SECOND_WRITER, refusal)
     if claimed := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
             f"{claimed[0]} may have been promoted in place of {instance.key}, and may have newer writes:"
             " `primacy status --full` shows how to keep either",
         )
-    if objection := why_abandons(situation, instance):
+    if refusal := why_abandons(situation, instance):
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
-            f"{objection}: new writes would reuse these GTIDs; `primacy failover` promotes a replica",
+            f"{refusal}: new writes would reuse these GTIDs; `primacy failover` promotes a replica",
         )
 
 

@@ -25,7 +25,7 @@ from services.shared.registry.policy import Mode
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
+class Refused:
     """Why a procedure cannot start: a closed gate, a `plan` that is a refusal, or neither: an outdated reading."""
 
     blocked: BlockedFinding | None = None
@@ -40,26 +40,26 @@ def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decis
             decision.waits.append(call)
         elif known.open is not None:
             _beside(known.open, call, known, decision)
-        elif (obstacle := obstacle_of(call, known)) is not None:
-            _wait(call, obstacle.blocked, known, decision)
+        elif (refused := refusal_of(call, known)) is not None:
+            _wait(call, refused.blocked, known, decision)
         elif decision.procedure is None:
             decision.procedure = call
             if call.kind is not None and call.kind.counts_as_promotion:
                 break  # Every further dry run would lengthen the outage.
 
 
-def obstacle_of(action: Action, known: DecisionInput) -> Obstacle | None:
+def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
     """Return what keeps a procedure from starting, apart from another one that is open."""
     if (blocked := _blocker(action, known, despite="open_recovery")) is not None:
-        return Obstacle(blocked)
+        return Refused(blocked)
     if action.is_reported and not is_current(action.finding, known):
-        return Obstacle()
+        return Refused()
     if action.is_fence or action.kind is RecoveryKind.REWIND or (action.kind is not None and action.kind.reconciles):
         return None  # No dry run refuses these.
     plan = known.plan(action)
     if action.is_met_by(plan):
         return None
-    return Obstacle(blocked_by(action.finding, refusal.of_refusal(known, action, plan)), plan)
+    return Refused(blocked_by(action.finding, refusal.of_refusal(known, action, plan)), plan)
 
 
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
@@ -76,13 +76,13 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
     is_own = running.failed == action.server and running.kind is action.kind
     cancels = not is_own and _is_more_urgent(action, running, known)
     fences = action.is_fence and instance_of(known.cluster.snapshot, action.server).admits_writes
-    if (cancels or fences) and obstacle_of(action, known) is None:
+    if (cancels or fences) and refusal_of(action, known) is None:
         (decision.cancels_repairs if cancels else decision.fences).append(action.server)
     if action.is_reported:
         blocked = _blocker(action, known)
         is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
         # A change may be why a failover is refused. For any other recovery that is refused, it may be the repair.
-        if is_next and action.kind and (action.kind.counts_as_promotion or obstacle_of(action, known) is None):
+        if is_next and action.kind and (action.kind.counts_as_promotion or refusal_of(action, known) is None):
             decision.cancels_changes.append(action.server)
         if running.failed != action.server:
             _wait(action, blocked, known, decision)

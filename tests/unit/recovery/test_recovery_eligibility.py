@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.candidates.eligibility import loss_veto
+from services.recovery.core.candidates.eligibility import loss_refusal
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.policy import LossRule, Policy
@@ -16,7 +16,7 @@ from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.topologies import ACKER, READ, SEEN, SEMI_SYNC, entry, key, planned, primary, replica
 
 MINUTE = timedelta(minutes=1)
-VETOES = [
+REFUSALS = [
     pytest.param({"data_center": "west"}, {"prevent_cross_data_center": True}, Refusal.OTHER_DATA_CENTER, id="centre"),
     pytest.param({"data_center": ""}, {"prevent_cross_data_center": True}, Refusal.OTHER_DATA_CENTER, id="unknown"),
     pytest.param({"data_center": "east"}, {"prevent_cross_data_center": True}, None, id="same centre"),
@@ -38,7 +38,7 @@ VETOES = [
 ]
 
 
-@pytest.mark.parametrize(("facts", "policy", "refusal"), VETOES)
+@pytest.mark.parametrize(("facts", "policy", "refusal"), REFUSALS)
 def test_what_cancels_a_promotion(facts: dict[str, Any], policy: dict[str, Any], refusal: Refusal | None) -> None:
     made = planned(primary(), replica("a", **facts), policy=Policy(**policy))
     if refusal is None:
@@ -101,5 +101,5 @@ def test_higher_version_may_feed_when_policy_allows_it() -> None:
     ],
 )
 def test_bound_of_a_loss_is_a_number_of_transactions(loss: Loss, refused: bool) -> None:
-    forbidden = loss_veto(loss, Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
+    forbidden = loss_refusal(loss, Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
     assert (forbidden is not None) is refused
