@@ -248,3 +248,11 @@ def test_what_becomes_of_lost_replicas_is_planned() -> None:
     detach = next(step for step in made.steps if step.kind is StepKind.DETACH)
     assert "SOURCE_HOST = '//p'" in detach.statements[1]
     assert hosts(planned(*servers, policy=Policy(detach_lost_replicas=False)), StepKind.DETACH) == []
+
+
+@pytest.mark.parametrize("facts", [{"log_bin": False}, {"version": "9.7.0"}], ids=["no binary log", "newer"])
+def test_second_rank_is_the_replica_that_would_be_chosen_next(facts: dict[str, Any]) -> None:
+    others = replica("b", **facts), replica("c", 99), replica("d", 99)
+    second = planned(primary(), replica("a"), *others).candidates[1]
+
+    assert second.instance == planned(primary(), replica("a", promotion_rule=MUST_NOT), *others).successor == key("c")

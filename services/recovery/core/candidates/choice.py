@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -77,12 +78,14 @@ class Choice:
         best: The outcome of the replica to promote; None: none may be promoted.
         ordered: All direct replicas, the most promising first, whether they may be promoted or not.
         refusals: Those that may not be promoted.
+        bounds: The least cost of each.
     """
 
     replica_set: ReplicaSet
     best: Outcome | None
     ordered: Sequence[Instance]
     refusals: Mapping[InstanceKey, RefusedCandidate]
+    bounds: Mapping[InstanceKey, _Cost]
 
 
 def choose(
@@ -122,7 +125,7 @@ def choose(
         if best is None or cost < best[0]:
             best = cost, result
     ordered = sorted(replica_set.replicas, key=lambda replica: bounds[replica.key])
-    return Choice(replica_set, best and best[1], ordered, refusals)
+    return Choice(replica_set, best and best[1], ordered, refusals, bounds)
 
 
 def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Cluster) -> Choice:
@@ -253,10 +256,27 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
             how = f"from {donor}" if donor in chosen.sources else f"with what {donor} has executed"
             reason += f"; catches up {how}"
         entries.append(_entry(replica_set, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
-    for replica in choice.ordered:
+    for replica in _in_succession(choice):
         if chosen is None or replica.key != chosen.candidate.key:
             entries.append(_other_entry(choice, chosen, replica, lacking))
     return ranked(entries)
+
+
+def _in_succession(choice: Choice) -> list[Instance]:
+    """Return the replicas by the cost that their own settings imply. An outcome for each would delay a failover."""
+    replica_set = choice.replica_set
+    movable = (replica for replica in choice.ordered if replica.key not in replica_set.immovable)
+    versions = sorted(replica.version_numbers for replica in movable)
+
+    def cost(replica: Instance) -> _Cost:
+        older_count = bisect_left(versions, replica.version_numbers)
+        return choice.bounds[replica.key]._replace(
+            commits_wait=replica.fails_writes,
+            is_alone=not replica.log_bin,
+            lost_count=0 if replica_set.policy.lower_replica_version_allowed else older_count,
+        )
+
+    return sorted(choice.ordered, key=cost)
 
 
 def _why_best(choice: Choice, chosen: Outcome, lacking: _Lacking) -> str:
