@@ -69,7 +69,7 @@ _OF_THE_JUDGE: Final = (
     ),
     Mutant(
         "failover-never-starts",
-        f"{_CORE}.cluster.gates:_actionable",
+        f"{_CORE}.decision.gates:_actionable",
         "(finding.actionable and kind is not None)",
         "(finding.actionable and kind not in (None, RecoveryKind.DEAD_PRIMARY))",
     ),
@@ -120,7 +120,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "lifted-fence-not-renewed",
-        f"{_CORE}.cluster.conditions:takes_writes",
+        f"{_CORE}.decision.conditions:takes_writes",
         "member.takes_writes",
         "member.takes_writes and (member.is_read_only or member.role not in (Role.DIVERGED, Role.COPYING))",
     ),
@@ -132,19 +132,19 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "observers-gate-skips-failovers",
-        f"{_CORE}.cluster.registry_gates:observers",
+        f"{_CORE}.decision.registry_gates:observers",
         "if not finding.actionable:",
         "if not finding.actionable or finding.procedure is None:",
     ),
     Mutant(
         "any-recovery-counts-as-flapping",
-        f"{_CORE}.cluster.earlier_recoveries:flapping",
+        f"{_CORE}.decision.earlier_recoveries:flapping",
         "recovery.counts_as_promotion\n",
         "(recovery.counts_as_promotion or recovery.successor == finding.instance)\n",
     ),
     Mutant(
         "back-off-blocks-other-procedures",
-        f"{_CORE}.cluster.earlier_recoveries:back_off",
+        f"{_CORE}.decision.earlier_recoveries:back_off",
         "member.failed_kind is finding.recovery",
         "member.failed_kind is not None",
     ),
@@ -185,7 +185,7 @@ _OF_A_SECOND_READER: Final = (
     Mutant("short-timeout-proves", f"{_CORE}.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"),
     Mutant(
         "failed-attempt-counts-as-flapping",
-        f"{_CORE}.cluster.earlier_recoveries:_too_recent",
+        f"{_CORE}.decision.earlier_recoveries:_too_recent",
         " or not recovery.state.succeeded",
         "",
     ),
@@ -194,7 +194,7 @@ _OF_A_SECOND_READER: Final = (
 _FORMER: Final = (
     Mutant(
         "restarted-primary-not-fenced",
-        f"{_CORE}.cluster.effects:fence",
+        f"{_CORE}.decision.effects:fence",
         "yield ",
         "if row is not Row.BESIDE_RIVAL:\n        yield ",
         Family.ANY,  # While the nodes run, they adopt the promoted server before the primary restarts.
@@ -225,7 +225,7 @@ _FORMER: Final = (
     ),
     Mutant(
         "failed-fence-not-repeated",
-        f"{_CORE}.cluster.conditions:takes_writes",
+        f"{_CORE}.decision.conditions:takes_writes",
         "member.takes_writes",
         "member.takes_writes and (member.role is not Role.DEPOSED or member.has_restarted)",
         Family.RETURN_OF_PRIMARY,
