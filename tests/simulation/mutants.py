@@ -31,7 +31,7 @@ from tests.simulation.scenario import Family, Scenario, draw
 from tests.simulation.summary import ENOUGH_ROUNDS
 
 _CORE: Final = "services.recovery.core"
-_DECIDE: Final = f"{_CORE}.cluster.decide"
+_DECIDE: Final = f"{_CORE}.decision.decide"
 
 
 def _has(scenario: Scenario, *actions: Action) -> bool:
