@@ -42,7 +42,8 @@ def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput
     awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
     roles = {known.cluster.role_of(server.key) for server in awaited}
     is_unusable = roles and roles <= {Role.DIVERGED, Role.COPYING}
-    repair = rejoin.attachment(known, awaited[0].key) if is_unusable else problem.manual
+    is_indirect = roles == {Role.REPLICA} and not any(primary.key in server.sources for server in awaited)
+    repair = rejoin.attachment(known, awaited[0].key) if is_unusable or is_indirect else problem.manual
     return advice | repair | Advice.of(rehearsed.without_durability(known))
 
 

@@ -8,7 +8,7 @@ from services.recovery.core.cluster.record import PASSING_CAUSES
 from services.recovery.core.cluster.stops import pauses_past_return
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
-from services.recovery.core.decision.obstacles import obstacle_of
+from services.recovery.core.decision.dispatch import refusal_of
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import before_writes
@@ -256,13 +256,13 @@ def may_rejoin(member: Member, known: DecisionInput) -> bool:
 
 def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
     """No gate and no guard objects to its rejoin."""
-    return obstacle_of(rejoin_of(Row.FORMER_PRIMARY_RETURNS, member, known), known) is None
+    return refusal_of(rejoin_of(Row.FORMER_PRIMARY_RETURNS, member, known), known) is None
 
 
 def needs_copy(member: Member, known: DecisionInput) -> bool:
     """Its rejoin is refused, and waiting for the primary would not change that."""
-    obstacle = obstacle_of(rejoin_of(Row.LEFT_BEHIND, member, known), known)
-    plan = obstacle.plan if obstacle is not None else None
+    refusal = refusal_of(rejoin_of(Row.LEFT_BEHIND, member, known), known)
+    plan = refusal.plan if refusal is not None else None
     return plan is not None and plan.refusal is not PlanRefusal.SUCCESSOR_LAGGING
 
 

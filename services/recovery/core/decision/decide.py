@@ -12,8 +12,8 @@ from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.decision.admission import with_admissions
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.directory import importing_writer, sole_writer
+from services.recovery.core.decision.dispatch import choose
 from services.recovery.core.decision.drift import with_drift
-from services.recovery.core.decision.obstacles import choose
 from services.recovery.core.decision.rules import NOTES, OF_PRIMARY, PUBLICATIONS, REPAIRS, WRITERS, Call, Table
 from services.recovery.core.decision.standbys import standby_calls
 from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
