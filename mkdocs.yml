@@ -73,7 +73,8 @@ nav:
           - how-to/consensus.md
   - Concepts:
       - concepts/architecture.md
-      - Roles: concepts/roles.md
+      - What primacy does: concepts/roles.md
+      - Data drift: concepts/drift.md
       - concepts/safety.md
       - concepts/limits.md
       - concepts/choice.md

@@ -77,7 +77,7 @@ async def restore(sites: Sites, checker: Checker) -> bool:
         if finding.kind == analysis_pb2.FINDING_KIND_PRIMARY_SET_BACK:  # Its remedy, once the data is equal again.
             checker.outcome.note(f"operator: acknowledges the setback of {finding.instance}")
             await sites.require(f"acknowledge --setback {finding.instance} --reason repaired")
-    for replica in broken:  # It may have been forked; its dump has ended that.
+    for replica in broken:  # It may have had drift; its dump has ended that.
         await checker.check_recoveries_end()
         await sites.command(f"acknowledge --same-data {replica} --reason restored")
     since = time.time()

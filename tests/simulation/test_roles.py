@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -18,6 +19,7 @@ from services.recovery.controller.recoveries import NO_BLOCK
 from services.recovery.core.decision.decision import Row
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.steps.operations import SetOfflineMode
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.drift import Cause
@@ -26,7 +28,7 @@ from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Fault
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Origin, Server
-from tests.simulation.model.session import Account, connect
+from tests.simulation.model.session import Account, Session, connect
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.node import Node
 from tests.simulation.promises import health_of
@@ -417,6 +419,26 @@ async def former_primary_cannot_serve_a_restored_channel(fleet: Fleet) -> None:
     await wait(fleet, 6)
 
     assert (r2.channel.replicates, r2.channel.info.source) == (True, r1.key)
+
+
+@case(replace(SEMI_SYNC, fleet_policy="--fence"), Row.FENCE_IN_FLIGHT, node_count=1)
+async def fence_is_retransmitted_long_after_its_rollback_has_failed(fleet: Fleet) -> None:
+    p, world = fleet.clusters[0].members[0], fleet.world
+    delayed = Session(p, leader(fleet).host, Account.PRIMACY, read_only=False, token=recovery_node(fleet).token or 0)
+    with ExitStack() as cuts:
+
+        def vanish(_: str, key: InstanceKey, __: int, statement: str) -> None:
+            if (key, statement) == (p.key, SetOfflineMode.__name__):
+                world.traps.remove(vanish)
+                p.sessions.append(delayed)
+                cuts.enter_context(world.cut(p.host))
+                fleet.checker.on_fault()
+
+        world.traps.append(vanish)
+        assert not await fleet.workstation.run(f"failover {p.key}")
+    await wait(fleet, 12)
+
+    assert (delayed.is_killed, p.admits(Account.APPLICATION)) == (True, True)
 
 
 @case(WRITABLE, Row.REPLICA_STARTS_WRITABLE)

@@ -660,8 +660,9 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), A),
         {"record": recorded(p={"position": gtids(101)})}, Row.BINARY_LOG_WAS_RESET, {"p": Role.PRIMARY},
     ),
-    "a primary works after a failed rollback": (
-        (UP, A), {"record": OWED}, Row.ROLLBACK_IS_NEEDLESS, {"p": Role.PRIMARY},
+    "a fence may still arrive": ((UP, A), {"record": OWED}, Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY),
+    "the same, in a cluster that is only watched": (
+        (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.ROLLBACK_IS_NEEDLESS, {"p": Role.PRIMARY},
     ),
     "a former primary that an operator had made writable restarts writable": (
         (UP, replace(WRITABLE, **RESTARTED)), {"record": WAS_PRIMARY}, Row.FORMER_PRIMARY_STARTS_WRITABLE, FENCE,
@@ -842,6 +843,11 @@ NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] =
         "an operator has made it read-only": ((READ_ONLY, A), {}),
         "its read_only was not read": ((replace(UP, read_only=None), A), {"record": OWED}),
     },
+    Row.FENCE_IN_FLIGHT: {"its read_only was not read": ((replace(UP, read_only=None), A), {"record": OWED})},
+    Row.ROLLBACK_IS_NEEDLESS: {
+        "it is read-only": ((READ_ONLY, A), {"record": OWED, **WATCHED}),
+        "none has failed": ((UP, A), WATCHED),
+    },
     Row.WRITABLE_CO_PRIMARY: {
         "it is the only writer": ((replace(WRITABLE_PAIR[0], read_only=True), WRITABLE_PAIR[1]), {})
     },
@@ -1001,7 +1007,7 @@ def test_failed_reopening_does_not_cancel_what_is_owed() -> None:
         "failures": 1,
         "next_try_time": utc_now() + timedelta(hours=1),
     }
-    decision = decided(READ_ONLY, A, record=recorded(p={"owes_writes": True, **pause}))
+    decision = decided(UP, A, record=recorded(p={"owes_writes": True, **pause}))
     assert all(note.owes_writes for note in decision.notes)
     assert [wait.blocked.blocker for wait in decision.waits] == [BlockerKind.LAST_ATTEMPT_FAILED]
 

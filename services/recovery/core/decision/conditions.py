@@ -9,6 +9,7 @@ from services.recovery.core.cluster.stops import pauses_past_return
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.decision.dispatch import refusal_of
+from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import before_writes
@@ -441,6 +442,15 @@ def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
 def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
     """An operator has opened the cluster, or a recovery has demoted or blocked it and could not roll back."""
     return primary.record.owes_writes
+
+
+def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
+    """A gate or a guard refuses its reopening, other than the pause after a failed attempt."""
+    reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
+    if (refusal := refusal_of(reopening, known)) is None:
+        return False
+    blocked = refusal.blocked
+    return blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED or blocked.until_time is None
 
 
 def has_outdated_record(primary: Member, _: DecisionInput) -> bool:

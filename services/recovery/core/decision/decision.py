@@ -43,6 +43,7 @@ class Row(enum.Enum):
     RESTART_WITHOUT_SEMI_SYNC = enum.auto()
     WRITES_ARE_CLOSED = enum.auto()
     UNFINISHED_ROLLBACK = enum.auto()
+    FENCE_IN_FLIGHT = enum.auto()
     OTHER_FINDING = enum.auto()
 
     SPLIT_BRAIN = enum.auto()

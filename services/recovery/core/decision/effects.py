@@ -29,6 +29,7 @@ _REASONS: Final = {
     Row.WRITES_ARE_CLOSED: "it takes writes, although an operator has closed them",
     Row.RESTART_WITHOUT_SEMI_SYNC: "it has started writable, and its commits do not wait as strict durability requires",
     Row.UNFINISHED_ROLLBACK: "a recovery has left it read-only, or with a channel",
+    Row.FENCE_IN_FLIGHT: "a statement of a recovery that was not rolled back may still reach it",
     Row.OTHER_WRITER_AT_ITS_ADDRESS: "another server has the address of the primary",
     Row.REINSTALLED_PRIMARY: "another server has the address of the primary",
 }

@@ -124,6 +124,9 @@ OF_PRIMARY: Final = Table[Call](
     Rule(Row.UNFINISHED_ROLLBACK,
          "A failed switchover or failover has left it read-only or with a channel, so that is undone.",
          PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
+    Rule(Row.FENCE_IN_FLIGHT,
+         "It works, but a delayed statement of a failed recovery could still fence it, so that session is killed.",
+         PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),
     Rule(Row.OTHER_FINDING,
          "Any other finding, such as a dead intermediate primary, gets its recovery if the policy allows that.",
          PRIMARY, ANY, [], do.follow_findings),
@@ -281,8 +284,8 @@ NOTES: Final = Table[Note](
          "The position is renewed after a reset of its binary log.",
          PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
     Rule(Row.ROLLBACK_IS_NEEDLESS,
-         "A primary works although its rollback has failed, so that is not repeated.",
-         PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.confirm),
+         "A primary works although its rollback has failed, and primacy may not repeat that, so it is dropped.",
+         PRIMARY, SAME, [it.is_owed_writes, it.is_ready, it.cannot_be_reopened], do.confirm),
 )
 """What the record learns from the readings. The other tables see these changes."""
 # fmt: on

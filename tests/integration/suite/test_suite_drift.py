@@ -1,0 +1,97 @@
+"""Data drift on real servers: equal GTIDs do not make a member a candidate."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from functools import partial
+from pathlib import Path
+
+import pytest
+from primacy.analysis.v1 import analysis_pb2
+
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.operator import named_shop, suite_of
+from lab.replication import has_received_all
+from services.shared.topology.server import Flavor
+from tests.support.recovery.lab_world import insert, rows
+
+pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.mark.mariadb
+async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_followed_it(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    p, a, b = fleet
+    p.stop()
+    shutil.copytree(p.data, tmp_path / "snapshot", ignore=shutil.ignore_patterns("*.sock*"))
+    p.resume()
+    for number in (1, 2, 3):
+        await insert(p, number)
+    await fleet.caught_up()
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        await operator.run("server rule set {b} prefer")
+        await operator.await_roles("shop", {"p": "primary", "a": "replica", "b": "replica"})
+
+        node.signal(signal.SIGSTOP)
+        for replica in (a, b):
+            await replica.execute("STOP REPLICA IO_THREAD")
+        p.kill()
+        await p.shutdown()
+        shutil.copytree(tmp_path / "snapshot", p.data, dirs_exist_ok=True)
+        await p.start("--read-only=OFF")
+        for number in (11, 12, 13, 14):
+            await insert(p, number)
+        await b.execute("START REPLICA")
+        await eventually(partial(has_received_all, b, p), within=20)
+        node.signal(signal.SIGCONT)
+
+        await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "diverged"})
+        assert await rows(a) == [1, 2, 3], "neither has been a donor"
+        for name in ("p", "b"):
+            await operator.run(f"server rejoin {{{name}}}", code=1)
+        await operator.run("switchover shop --to {b}", code=1)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "by_sql"),
+    [
+        pytest.param(Flavor.MYSQL, False, marks=pytest.mark.mysql),
+        pytest.param(Flavor.MARIADB, True, marks=pytest.mark.mariadb),
+    ],
+    ids=["mysql-command", "mariadb-sql"],
+)
+async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
+    lab: Lab, tmp_path: Path, flavor: Flavor, by_sql: bool
+) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+
+        async def finds(kind: int) -> bool:
+            return any((finding.kind, finding.instance) == (kind, a.endpoint) for finding in await node.findings())
+
+        await operator.run("policy set shop --durability strict --reason test")
+        await operator.run("server rule set {a} prefer")
+        unlock = ["SET GLOBAL super_read_only = OFF"] if flavor is Flavor.MYSQL else []
+        await a.execute(*unlock, "SET sql_log_bin = 0", "INSERT INTO app.writes (id) VALUES (5)", "SET sql_log_bin = 1")
+        await p.execute("INSERT INTO app.writes (id) VALUES " + ", ".join(f"({number})" for number in range(1, 11)))
+        await eventually(partial(finds, analysis_pb2.FINDING_KIND_REPLICA_BROKEN), within=30)
+
+        if by_sql:
+            await a.execute("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
+        else:
+            await operator.run("server replication skip {a}")
+        await insert(p, 11)
+        await eventually(partial(finds, analysis_pb2.FINDING_KIND_DATA_DRIFT), within=30)
+        await operator.run("switchover shop --to {a}", code=1)
+
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
+        assert (await rows(a), await rows(b)) == ([5, 11], list(range(1, 12)))
+        assert (await node.instances())[a.endpoint].drift
