@@ -11,7 +11,7 @@ from services.recovery.core.decision.decision import Row
 from services.recovery.core.decision.rules import TABLES, Rule
 
 ROLES_PAGE: Final = Path(__file__).parents[1] / "concepts" / "roles.md"
-_GENERATED: Final = re.compile(r"(?<=<!-- From rules.py: `make docs` -->\n).*?(?=<!-- End of rules.py -->)", re.DOTALL)
+_GENERATED: Final = re.compile(r"(<!-- From rules.py: `make docs` -->).*?(<!-- End of rules.py -->)", re.DOTALL)
 _EVERYDAY: Final = (
     Row.DEAD_PRIMARY,
     Row.RESTARTED_PRIMARY,
@@ -30,7 +30,7 @@ def with_current_decision(page: str) -> str:
     for table in TABLES:
         others += ["", f"### {table.title}", *_table(rule for rule in table.rules if rule.row not in _EVERYDAY)]
     parts = iter((_table(rules[row] for row in _EVERYDAY), others))
-    return _GENERATED.sub(lambda _: "\n".join((*next(parts), "", "")), page)
+    return _GENERATED.sub(lambda marks: "\n".join((marks[1], *next(parts), "", marks[2])), page)
 
 
 def _table(rules: Iterable[Rule[Any]]) -> Iterator[str]:

@@ -921,6 +921,12 @@ def test_row_needs_each_of_its_conditions(row: Row, unless: str) -> None:
     assert row not in decision.rows
 
 
+def test_rival_with_privileged_clients_is_fenced_without_a_comparison() -> None:
+    fence = decided(UP, replace(BRANCHED, read_only_write_time=NOW), B, record=SWITCHED).procedure
+    assert fence is not None
+    assert (fence.row, fence.server, fence.target) == (Row.READ_ONLY_IS_BYPASSED, A.key, None)
+
+
 def test_detached_mariadb_member_that_has_written_past_the_primary_has_drift() -> None:
     rival = replace(PREDECESSOR, channels=(), mariadb_gtid_state=MariadbGtidState("0-1-99", "0-1-99,0-7-102"))
     assert [note.drift for note in decided(REORDERED, rival, role=Role.RIVAL).notes] == [(Drift(Cause.SKIPPED),)]

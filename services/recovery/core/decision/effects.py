@@ -84,9 +84,10 @@ def keep(member: Member, _: DecisionInput) -> MemberRecord:
 
 
 def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Make the server at its address read-only; compare any member but the primary with the primary."""
-    primary = known.primary
-    compared_with = primary.key if primary.reading is not None and member is not primary else None
+    """Make the server at its address read-only, and compare it with the primary."""
+    # A comparison would make a rival `diverged`, and so give up its writes without an operator.
+    primary, is_compared = known.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
+    compared_with = primary.key if primary.reading is not None and is_compared else None
     reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
     yield known.action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
 

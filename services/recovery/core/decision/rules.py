@@ -63,8 +63,8 @@ class Table(Generic[Effect]):
 
 
 PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
-CLAIMED, DEPOSED, FENCED = (Role.CLAIMED,), (Role.DEPOSED,), (Role.FENCED,)
-REPLICAS, CONTENDERS, UNUSABLE = REPLICA + LEFT, (Role.CLAIMED, Role.RIVAL), (Role.DIVERGED, Role.COPYING)
+CLAIMED, RIVAL, DEPOSED, FENCED = (Role.CLAIMED,), (Role.RIVAL,), (Role.DEPOSED,), (Role.FENCED,)
+REPLICAS, CONTENDERS, UNUSABLE = REPLICA + LEFT, CLAIMED + RIVAL, (Role.DIVERGED, Role.COPYING)
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
 SAME, UNCONFIRMED = (State.SAME_PROCESS,), (State.UNCONFIRMED,)
@@ -137,7 +137,7 @@ WRITERS: Final = Table[Call](
     Rule(Row.SPLIT_BRAIN,
          "Beside the working primary, a member without a source takes writes or has its own; primacy changes neither"
          " until you choose.",
-         CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice),
+         CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice, after=[Row.READ_ONLY_IS_BYPASSED]),
     Rule(Row.WRITABLE_CO_PRIMARY,
          "A co-primary that you have not declared is writable, which is only reported.",
          REPLICAS, RESPONDS, [it.is_writable, it.is_undeclared_co_primary, it.primary_is_in_service],
@@ -155,8 +155,8 @@ WRITERS: Final = Table[Call](
          "So is a replica that was the primary, even if you had made it writable before its restart.",
          REPLICAS, UNCONFIRMED, [it.takes_writes, it.was_primary, it.has_new_process], do.fence),
     Rule(Row.READ_ONLY_IS_BYPASSED,
-         "Privileged clients keep writing on a read-only replica that was the primary, so it is fenced.",
-         REPLICAS, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
+         "Privileged clients keep writing on a read-only member that was the primary, so it is fenced.",
+         REPLICAS + RIVAL, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
 )
 
 REPAIRS: Final = Table[Call](
