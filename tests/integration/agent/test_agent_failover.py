@@ -214,6 +214,7 @@ async def test_a_rescue_outlasts_a_lost_connection_and_a_late_answer(lab: Lab, t
         assert (world.successor(failover), await rows(candidate)) == (candidate, [1])
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_a_rescue_after_half_a_transaction_loses_nothing(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with world_of(lab, tmp_path, flavor) as world:

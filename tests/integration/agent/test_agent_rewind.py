@@ -170,6 +170,7 @@ def step_of(recovery: pb.Recovery, kind: pb.StepKind.ValueType) -> pb.Step:
     return step
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_a_crashed_primary_rejoins_without_its_waiting_commits(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     compression = "--binlog-transaction-compression=ON" if flavor is Flavor.MYSQL else "--log-bin-compress=ON"
@@ -188,7 +189,8 @@ async def test_a_crashed_primary_rejoins_without_its_waiting_commits(lab: Lab, t
         rejoin = await world.ended(pb.RECOVERY_KIND_REJOIN, old)
         assert rejoin.state == pb.Recovery.STATE_SUCCEEDED, rejoin
         new = await world.healthy()
-        assert await source_of(old) == new.endpoint
+        # The reconciliation after a rejoin may restart the IO thread.
+        assert await eventually(lambda: source_of(old), within=30) == new.endpoint
         assert await rows(old) == await rows(new) == [(1, 1), (2, 2)]
         assert not await old.query("SHOW TABLES FROM app LIKE 'u'")
 

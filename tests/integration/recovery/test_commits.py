@@ -15,6 +15,7 @@ from pymysql.constants.COMMAND import COM_QUERY
 
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
+from lab.replication import executed_gtids, has_applied, replicate
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.servers.positions import executed
@@ -23,12 +24,13 @@ from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import fence_step, lock_out_step
 from services.recovery.core.steps.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
+from services.recovery.core.steps.upstream import import_step
 from services.recovery.core.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery
+from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 from tests.support.recovery.topologies import SEMI_SYNC
 from tests.support.recovery.writers import acknowledged, writers
 
@@ -41,7 +43,7 @@ async def semi_synchronous(topology: str, flavor: Flavor) -> AsyncIterator[LabWo
     async with Lab() as lab:
         world = await LabWorld.of(await lab.deploy(topology, flavor=flavor, semi_sync=True))
         try:
-            await by_hand(world, world.fleet.primary, WAIT_FOREVER)
+            await by_hand(world, world.fleet["p"], WAIT_FOREVER)
             yield world
         finally:
             world.executor.stop()
@@ -57,7 +59,7 @@ async def by_hand(world: LabWorld, server: LabInstance, *operations: Operation) 
 
 
 async def run_on_primary(world: LabWorld, step: Step) -> StepResult:
-    primary = known(world, world.fleet.primary)
+    primary = known(world, world.fleet["p"])
     # As its own successor it always keeps up, which a block checks first.
     recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
     return await world.executor.execute(command_class(step)(step, recovery, primary), FakeLease(7).guard())
@@ -91,7 +93,9 @@ async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.parametrize("kind", [StepKind.FENCE, StepKind.LOCK_OUT, StepKind.BLOCK])
+@pytest.mark.parametrize(
+    "kind", [StepKind.FENCE, pytest.param(StepKind.LOCK_OUT, marks=pytest.mark.core(StepKind.LOCK_OUT)), StepKind.BLOCK]
+)
 async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reconnect(
     flavor: Flavor, kind: StepKind
 ) -> None:
@@ -272,3 +276,20 @@ async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Fla
         world.limit(connect_wait=timedelta(seconds=30))
         assert await transfer_time() is not None
         assert await transfer_time() == timedelta()
+
+
+@pytest.mark.core(StepKind.IMPORT)
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_primary_without_replicas_imports_what_a_member_has_and_admits_no_writes(flavor: Flavor) -> None:
+    async with semi_synchronous("p; upstream -> member", flavor) as world:
+        p, upstream, member = world.fleet
+        for number in (1, 2, 3):
+            await insert(upstream, number)
+        assert await has_applied(member, await executed_gtids(upstream), within=20)
+        await replicate(p, upstream)
+        await eventually(partial(commits_wait, p), within=20)
+
+        result = await run_on_primary(world, import_step(known(world, p), key_of(member)))
+
+        assert result.done, result.error
+        assert (await rows(p), await is_writable(p)) == ([1, 2, 3], False)

@@ -147,6 +147,7 @@ async def test_without_gtid_whoever_received_most_is_drained_and_promoted_and_th
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_preferred_replica_catches_up_from_the_one_that_has_most(deploy: Deploy, flavor: Flavor) -> None:
     node_state = await deploy("p -> r1 r2", flavor=flavor)
@@ -167,6 +168,21 @@ async def test_preferred_replica_catches_up_from_the_one_that_has_most(deploy: D
     assert await rows(fleet["r2"]) == [1, 2]
     await insert(fleet["r2"], 3)
     await eventually(lambda: _has(fleet["r1"], [1, 2, 3]), within=10)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_writable_replica_is_made_read_only_in_a_failover(deploy: Deploy, flavor: Flavor) -> None:
+    world = await deploy("p -> r1 r2", flavor=flavor)
+    p, r1, r2 = world.fleet
+    await r2.execute("SET GLOBAL read_only = OFF")
+    await world.look()
+    world.know(r2, promotion_rule=PromotionRule.MUST_NOT)
+    p.kill()
+
+    finished = await world.recover()
+
+    assert (await is_writable(r1), await is_writable(r2)) == (True, False), told(finished)
 
 
 @pytest.mark.mariadb
@@ -432,6 +448,7 @@ async def test_backup_that_holds_the_read_lock_gives_way_to_a_promotion(deploy: 
         reader.ping(reconnect=False)  # Who cannot have taken the lock stays connected.
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_lock_on_the_other_replica_does_not_keep_semi_sync_off(deploy: Deploy, flavor: Flavor) -> None:
     node_state = await deploy("p -> r1 r2", flavor=flavor, semi_sync=True)

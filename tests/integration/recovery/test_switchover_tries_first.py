@@ -65,6 +65,7 @@ async def assert_untouched(world: LabWorld, refused: Recovery, number: int) -> N
     assert sources == [(), (key_of(p),), (key_of(p),)]
 
 
+@pytest.mark.core
 async def test_target_that_refuses_the_replication_account_is_not_promoted(world: LabWorld) -> None:
     p, r1, r2 = world.fleet
     await set_account(r1, "LOCK")

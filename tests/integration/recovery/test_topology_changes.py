@@ -13,7 +13,7 @@ from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
-from lab.replication import is_replicating
+from lab.replication import execute_unlogged, is_replicating
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRefused
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.messages.convert import change_to_proto
@@ -355,7 +355,6 @@ async def test_change_that_fails_half_way_is_undone_and_acknowledgements_are_kep
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
     p, r1, r2 = fleet
     async with changing(fleet) as node_state:
-        await _unreachable_source(node_state, r2, r1)
         await _acknowledging(node_state, r1, r2)
         await _killed(node_state, p)
         # The account that stops replication must be allowed to.
@@ -365,25 +364,6 @@ async def test_change_that_fails_half_way_is_undone_and_acknowledgements_are_kep
         assert change_to_proto(failed).state == TopologyChange.STATE_UNDONE
         assert "1227" in failed.error
         assert await is_replicating(r2)
-
-
-async def _unreachable_source(node_state: ChangeWorld, replica: LabInstance, target: LabInstance) -> None:
-    """A source that lets nobody in is no source: the replica reads on from where it was, and nothing is forgotten."""
-    account = "'repl'@'%'"
-    await target.execute(
-        "SET GLOBAL super_read_only = OFF", "SET SESSION sql_log_bin = 0", f"ALTER USER {account} ACCOUNT LOCK"
-    )
-    before = await status(replica)
-    failed = await node_state.change(ChangeKind.RELOCATE, replica, target, timeout=timedelta(seconds=2))
-    assert change_to_proto(failed).state == TopologyChange.STATE_UNDONE, failed.error
-    assert f"does not replicate from {target.endpoint}" in failed.error
-    await eventually(lambda: is_replicating(replica), within=10)
-    after = await status(replica)
-    kept = ("Source_Host", "Source_Port", "Source_UUID", "Connect_Retry", "SQL_Delay", "Auto_Position")
-    assert [after[name] for name in kept] == [before[name] for name in kept]
-    await target.execute(
-        "SET SESSION sql_log_bin = 0", f"ALTER USER {account} ACCOUNT UNLOCK", "SET GLOBAL super_read_only = ON"
-    )
 
 
 async def _acknowledging(node_state: ChangeWorld, first: LabInstance, second: LabInstance) -> None:
@@ -417,3 +397,23 @@ async def _killed(node_state: ChangeWorld, instance: LabInstance) -> None:
     assert await sleeper == [{"slept": 1}]
     gone = await node_state.plan(ChangeKind.KILL_QUERY, instance, connection_id=number)
     assert refused(gone) is ChangeRefusal.NO_SUCH_SESSION
+
+
+@pytest.mark.core
+@pytest.mark.mysql
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_move_to_a_source_that_refuses_the_login_is_undone(lab: Lab, flavor: Flavor) -> None:
+    _, target, replica = fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
+    await execute_unlogged(target, f"ALTER USER {fleet.credentials.replication.user} ACCOUNT LOCK")
+    before = await status(replica)
+
+    async with changing(fleet) as world:
+        failed = await world.change(ChangeKind.RELOCATE, replica, target, timeout=timedelta(seconds=2))
+
+    assert change_to_proto(failed).state == TopologyChange.STATE_UNDONE, failed.error
+    assert f"does not replicate from {target.endpoint}" in failed.error
+    await eventually(lambda: is_replicating(replica), within=10)
+    after = await status(replica)
+    of_flavor = ("Source_UUID", "Auto_Position") if flavor is Flavor.MYSQL else ("Using_Gtid",)
+    kept = ("Source_Host", "Source_Port", "Connect_Retry", "SQL_Delay", *of_flavor)
+    assert [after[name] for name in kept] == [before[name] for name in kept]

@@ -499,6 +499,7 @@ async def _are_published(suite: Suite, count: int) -> bool:
     return len(await suite.node(1).primaries()) == count
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Flavor, tmp_path: Path) -> None:
     async with Lab() as lab:

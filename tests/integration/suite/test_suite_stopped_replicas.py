@@ -107,6 +107,7 @@ async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(fl
             await eventually(partial(is_replicating, r1), within=30, message=suite.logs)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor, tmp_path: Path) -> None:
     async with Lab() as lab:
