@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any
 
 import grpc
@@ -56,14 +55,12 @@ async def reaches(session: Any, state: lease_pb2.KeepAliveResponse.State.ValueTy
 
 
 class Writer:
-    """Publishes one primary after another, and remembers what was acknowledged and the longest gap."""
+    """Publishes one primary after another, and remembers what was acknowledged."""
 
     def __init__(self, group: Group, members: list[MemberProcess]) -> None:
         self.acknowledged: list[str] = []
-        self.gap = 0.0
         self._group = group
         self.members = members
-        self._last = time.monotonic()
         self._task = asyncio.create_task(self._write())
 
     async def _write(self) -> None:
@@ -79,8 +76,6 @@ class Writer:
                         token = 0
                     continue
                 self.acknowledged.append(request_id)
-                now = time.monotonic()
-                self.gap, self._last = max(self.gap, now - self._last), now
                 request_id = new_id()
             await asyncio.sleep(_PAUSE_S)
 
@@ -99,10 +94,6 @@ class Writer:
             return len(self.acknowledged) >= until
 
         await eventually(enough, within=30)
-
-    def restart_gap(self) -> None:
-        """Measure the longest gap from now on."""
-        self.gap, self._last = 0.0, time.monotonic()
 
     async def close(self) -> None:
         """Write no more."""

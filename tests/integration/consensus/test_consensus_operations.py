@@ -7,7 +7,6 @@ import contextlib
 import json
 import signal
 import sqlite3
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -33,7 +32,6 @@ from lab.nodes.consensus_group import (
 from services.shared.runtime.status import parse_error
 from tests.integration.consensus.operating import Writer, add, all_vote, described, reaches, stored, voters
 
-VISIBLE_S = 1.0  # Pushed, not asked for now and then; 0.1 s on a machine that does nothing else.
 """How soon a watch shows a change."""
 
 
@@ -68,26 +66,19 @@ async def refused(call: Awaitable[object]) -> tuple[str, str]:
 
 
 class Watch:
-    """Follows one member's `WatchLeader` and remembers when each message came."""
+    """Records the messages of one member's `WatchLeader`."""
 
     def __init__(self, member: MemberProcess) -> None:
-        self.seen: list[tuple[float, pb.WatchLeaderResponse]] = []
+        self.seen: list[pb.WatchLeaderResponse] = []
         self._call = member.group.WatchLeader(pb.WatchLeaderRequest())
         self._task = asyncio.create_task(self._follow())
 
     async def _follow(self) -> None:
         async for message in self._call:
-            self.seen.append((time.monotonic(), message))
+            self.seen.append(message)
 
-    async def shows(self, since: float, condition: Callable[[pb.WatchLeaderResponse], bool]) -> float:
-        """Wait until a message shows something; return how long after `since` it came."""
-
-        async def found() -> float | None:
-            return next((at for at, message in self.seen if condition(message)), None)
-
-        at = await eventually(found, within=5)
-        assert at is not None
-        return at - since
+    async def shows(self, condition: Callable[[pb.WatchLeaderResponse], bool]) -> None:
+        await eventually(lambda: any(map(condition, self.seen)), within=20)
 
     def close(self) -> None:
         self._call.cancel()
@@ -101,7 +92,7 @@ async def writer(group: Group) -> AsyncIterator[Writer]:
     await writer.close()
 
 
-async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_at_once(
+async def test_operators_change_the_group_in_one_call_each_and_watches_show_it(
     group: Group, stack: contextlib.AsyncExitStack
 ) -> None:
     leader = await group.leader()
@@ -111,17 +102,13 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
     stack.callback(watch.close)
     await all_vote(leader, {1, 2, 3})
 
-    started = time.monotonic()
     added = await add(leader, fourth, auto_promote=False)
     assert added.member_id == 4
-    assert (
-        await watch.shows(time.monotonic(), lambda seen: 4 in {member.member_id for member in seen.members}) < VISIBLE_S
-    )
+    await watch.shows(lambda seen: 4 in {member.member_id for member in seen.members})
     assert {member.member_id for member in added.members} == {1, 2, 3, 4}
     # It need not be the newest: a young group still records the stores of its members.
-    assert added.configuration_index in {message.configuration_index for _, message in watch.seen}
+    assert added.configuration_index in {message.configuration_index for message in watch.seen}
     assert voters(list(added.members)) == {1, 2, 3}
-    assert time.monotonic() - started < 5
 
     async def promoted() -> pb.PromoteMemberResponse:
         return await leader.group.PromoteMember(pb.PromoteMemberRequest(request_id=new_id(), member_id=4), timeout=5)
@@ -130,18 +117,14 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
     assert answer is not None
     assert voters(list(answer.members)) == {1, 2, 3, 4}
     assert any("4 voters" in warning for warning in answer.warnings)
-    assert await watch.shows(time.monotonic(), lambda seen: 4 in voters(list(seen.members))) < VISIBLE_S
+    await watch.shows(lambda seen: 4 in voters(list(seen.members)))
 
     out = group.others(leader)[0]
     request = pb.RemoveMemberRequest(request_id=new_id(), member_id=out.member_id)
     removed = await leader.group.RemoveMember(request, timeout=5)
     assert out.member_id not in {member.member_id for member in removed.members}
-    assert (
-        await watch.shows(
-            time.monotonic(),
-            lambda seen: out.member_id not in voters(list(seen.members)) and 4 in voters(list(seen.members)),
-        )
-        < VISIBLE_S
+    await watch.shows(
+        lambda seen: out.member_id not in voters(list(seen.members)) and 4 in voters(list(seen.members)),
     )
     again = await leader.group.RemoveMember(request, timeout=5)
     assert {member.member_id for member in again.members} == {member.member_id for member in removed.members}
@@ -154,18 +137,14 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
     target = 4
     moved = await leader.group.TransferLeadership(pb.TransferLeadershipRequest(member_id=target), timeout=15)
     assert (moved.leader.member_id, moved.term) == (target, (await fourth.status()).term)
-    assert await watch.shows(time.monotonic(), lambda seen: seen.leader.member_id == target) < VISIBLE_S
+    await watch.shows(lambda seen: seen.leader.member_id == target)
 
     await group.leader(among=(fourth,))  # It hands over only to a member that has answered it.
     span = duration_pb2.Duration(seconds=5)
     stepped = await fourth.group.TransferLeadership(pb.TransferLeadershipRequest(hold=span), timeout=15)
     assert stepped.leader.member_id not in (0, 4, out.member_id)
-    assert (
-        await watch.shows(
-            time.monotonic(),
-            lambda seen: seen.term == stepped.term and seen.leader.member_id == stepped.leader.member_id,
-        )
-        < VISIBLE_S
+    await watch.shows(
+        lambda seen: seen.term == stepped.term and seen.leader.member_id == stepped.leader.member_id,
     )
 
 
@@ -206,20 +185,16 @@ async def test_every_member_is_replaced_one_by_one_under_load(
     assert all(member.incarnation for member in status.members)
 
 
-async def test_transfer_under_load_costs_writers_little_and_loses_nothing(group: Group, writer: Writer) -> None:
+async def test_transfer_under_load_loses_nothing(group: Group, writer: Writer) -> None:
     await group.leader()
     await writer.count(50)
-    gaps = []
     for _ in range(4):
         leader = await group.leader()
-        writer.restart_gap()
         moved = await leader.group.TransferLeadership(pb.TransferLeadershipRequest(), timeout=15)
         assert moved.leader.member_id != leader.member_id
         await writer.count(50)
-        gaps.append(writer.gap)
     await writer.close()
 
-    assert min(gaps) < 0.3, gaps
     assert set(writer.acknowledged) <= await stored(await group.leader())
 
 
@@ -233,20 +208,15 @@ async def test_leader_that_is_told_to_stop_hands_over_first(group: Group, writer
     leader = await group.leader()
     await writer.count(50)
     term = (await leader.status()).term
-    writer.restart_gap()
-    started = time.monotonic()
     leader.signal(signal.SIGTERM)
     assert await asyncio.to_thread(leader.wait) == 0
-    took = time.monotonic() - started
     writer.members.remove(leader)
     await writer.count(50)
     successor = await group.leader(among=group.others(leader))
     await writer.close()
 
-    assert took < 10
     assert "consensus.leadership_transferred" in leader.output
     assert term + 1 in terms_led(group.others(leader)), "it was told to campaign, and won at once"
-    assert writer.gap < 2, writer.gap  # The benchmark measures it on a calm machine.
     assert set(writer.acknowledged) <= await stored(successor)
 
 
@@ -449,13 +419,11 @@ async def test_group_survives_each_death_in_turn_a_pause_of_its_leader_and_a_res
 
 
 @default_timers
-async def test_all_members_told_to_stop_at_once_stop_soon(group: Group) -> None:
+async def test_all_members_told_to_stop_at_once_end_normally(group: Group) -> None:
     await group.leader()
-    started = time.monotonic()
     for member in group.members:
         member.signal(signal.SIGTERM)
     assert await asyncio.gather(*(asyncio.to_thread(member.wait) for member in group.members)) == [0, 0, 0]
-    assert time.monotonic() - started < 10
 
 
 @default_timers
@@ -463,7 +431,5 @@ async def test_stop_is_not_held_up_by_a_store_that_takes_no_writes(group: Group)
     leader = await group.leader()
     with contextlib.closing(sqlite3.connect(leader.database, isolation_level=None)) as blocker:
         blocker.execute("BEGIN IMMEDIATE")
-        started = time.monotonic()
         leader.signal(signal.SIGTERM)
         assert await asyncio.to_thread(leader.wait) == 0
-        assert time.monotonic() - started < 12

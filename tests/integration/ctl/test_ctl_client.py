@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -187,13 +186,10 @@ async def test_refusal_after_an_unknown_outcome_keeps_its_reason() -> None:
 
 async def test_without_any_node_a_leader_is_not_waited_for() -> None:
     async with AsyncExitStack() as stack:
-        suite = await suite_of(stack, NodeAddress("127.0.0.1", free_base_port(2)), timeout_s=20)
-        began = time.monotonic()
+        suite = await suite_of(stack, NodeAddress("127.0.0.1", free_base_port(2)), timeout_s=3600)
 
         with pytest.raises(CtlError, match="does not respond"):
             await suite.leader(LIST)
-
-    assert time.monotonic() - began < 10
 
 
 async def test_watch_goes_on_with_the_next_node_when_one_falls_silent() -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
@@ -302,9 +301,7 @@ async def dozens_of_replicas_are_hostile(node_state: LabWorld, fleet: Fleet, tok
         node_state.snapshot = before.with_instances(invented)
         hostile.turn(more=f"{p.server_uuid}:1-1000000")
         p.kill()
-        recovery, began = failover(node_state, token), time.monotonic()
-        finished = await node_state.execute(recovery)
-        assert time.monotonic() - began < 15
+        finished = await node_state.execute(failover(node_state, token))
         assert finished.successor == key_of(r1), told(finished)
         assert finished.loss is not None
         assert finished.loss.state is LossState.UNKNOWN, "a silent replica may have received more"

@@ -21,7 +21,6 @@ from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import has_received_all, has_unapplied, is_replicating
 from lab.sockets import most_repeated
-from lab.writer import write_until_refused
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
@@ -53,7 +52,6 @@ from tests.support.recovery.topologies import CLUSTER, RECOVERY
 
 Deploy = Callable[..., Awaitable[LabWorld]]
 _REPEATED = 4
-_AT_ONCE_S = 1.0
 
 
 @pytest_asyncio.fixture
@@ -650,9 +648,7 @@ async def test_nobody_writes_at_a_hung_primary_once_it_wakes_up_before_anything_
 
 @pytest.mark.mysql
 @pytest.mark.parametrize("flavor", Flavor)
-async def test_vanished_primary_takes_writes_for_a_moment_at_most_once_it_is_back(
-    deploy: Deploy, flavor: Flavor
-) -> None:
+async def test_vanished_primary_is_locked_out_once_it_is_back(deploy: Deploy, flavor: Flavor) -> None:
     node_state = await deploy("p -> r1", flavor=flavor)
     node_state.expect_silence(lock_out=timedelta(seconds=5))
     p, lease = node_state.fleet["p"], FakeLease(7)
@@ -670,10 +666,10 @@ async def test_vanished_primary_takes_writes_for_a_moment_at_most_once_it_is_bac
     await eventually(lambda: most_repeated(p.port) >= _REPEATED, within=10)
 
     p.reappear()
-    _, took_writes_s = await asyncio.to_thread(write_until_refused, connected, within_s=3 * _AT_ONCE_S)
 
     assert (await waiting).read_only is False, "as it answered"
-    assert took_writes_s < _AT_ONCE_S
+    with pytest.raises(pymysql.err.MySQLError), connected.cursor() as cursor:
+        cursor.execute("INSERT INTO app.writes (id) VALUES (1)")
 
 
 @pytest.mark.mysql

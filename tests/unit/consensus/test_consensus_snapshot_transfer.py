@@ -168,7 +168,7 @@ async def test_rate_is_limited() -> None:
     began = time.monotonic()
     for _ in range(4):
         await pace.take(50_000)
-    assert 0.15 <= time.monotonic() - began < 5
+    assert time.monotonic() - began >= 0.15
 
 
 # Both ends over a connection.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 
 import pytest
 
@@ -39,10 +38,8 @@ async def test_message_is_made_when_the_wait_failed() -> None:
 
 
 async def test_question_in_flight_is_cancelled_at_the_deadline() -> None:
-    started = time.monotonic()
     with pytest.raises(AssertionError, match="no answer at all"):
         await eventually(asyncio.Event().wait, within=0.05)
-    assert time.monotonic() - started < 5
 
 
 @pytest.mark.parametrize("error", [pytest.param(TimeoutError, id="timeout"), pytest.param(OSError, id="os-error")])

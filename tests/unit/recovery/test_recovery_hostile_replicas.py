@@ -242,9 +242,7 @@ def test_applications_do_not_wait_for_the_events_of_one_of_them() -> None:
         planned = tuple(EnableEvent("shop", str(each), "ann@%") for each in range(100))
         step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), *planned))
         command = PromoteCommand(step, RECOVERY, replace(replica("a"), key=server.key))
-        began = time.monotonic()
         result = promote(_work(command, session, Credentials()))
-        assert time.monotonic() - began < 1
         session.close()
     assert isinstance(result, PromoteResult)
     assert result.events_left

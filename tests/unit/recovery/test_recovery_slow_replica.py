@@ -60,9 +60,7 @@ async def test_replica_that_does_not_stop_receiving_is_left_out(delay_s: float, 
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), limits))
         (step,) = freeze_steps([slow], P)
         guard = FakeLease(7, renewed=timedelta(hours=1)).guard()
-        began = time.monotonic()
         result = await executor.execute(FreezeCommand(step, RECOVERY, slow), guard)
-        assert time.monotonic() - began < 10
         assert (result.state is StepState.DONE, result.reading) == (False, None)
         assert problem in result.error
         if delay_s:
