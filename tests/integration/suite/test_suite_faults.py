@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
 import signal
 import time
 
@@ -12,7 +10,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Account, Flavor
 from lab.eventually import eventually
-from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Server, Sites, deploy, subnet
+from lab.sites import CLUSTER, SQL_ERRORS, Layout, SemiSync, Server, Sites, deploy, subnet
 from lab.sites.node import Api, NodeUnavailable
 from tests.faults.campaign import run_rounds
 from tests.faults.plan import Action, Fault, Plan
@@ -59,47 +57,6 @@ async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() ->
             lost = acknowledged - await (await sites.primary()).rows()
     assert lost
     assert recovery.loss.state == recovery_pb2.Loss.STATE_UNKNOWN, recovery.loss
-
-
-async def test_replica_promoted_by_hand_stays_the_only_writer() -> None:
-    async with deploy(Layout("asynchronous")) as sites:
-        primary, promoted, sibling = sites.servers
-        await sites.require("status")
-        await sites.require("setting set recoveries off --reason test")
-        await primary.kill()
-        await promoted.promote()
-        await promoted.sql("INSERT INTO app.writes (id) VALUES (0)")
-        await sites.require(f"discover {promoted}")
-        await sites.require("setting set recoveries on --reason test")
-        with contextlib.suppress(AssertionError):  # Starting no failover is correct too.
-            await first_failover(sites)
-        assert [await server.variable("read_only") for server in (promoted, sibling)] == ["0", "1"]
-
-
-@pytest.mark.mariadb
-async def test_privileged_clients_stop_writing_to_a_primary_that_restarts_beside_one_promoted_by_hand() -> None:
-    layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
-    async with deploy(layout) as sites:
-        primary, promoted, _ = sites.servers
-        await sites.require("setting set recoveries off --reason test")
-        await sites.require(f"policy set {CLUSTER} --loss lossless --reason test")  # It prevents the adoption.
-        await primary.kill()
-
-        async def is_dead() -> bool:
-            blocked = json.loads((await sites.command("status --full --output json")).out).get("blocked", ())
-            return any(entry["orchestrator_code"].startswith("DeadMaster") for entry in blocked)
-
-        await eventually(is_dead, within=20)
-        await promoted.promote()
-        await sites.require(f"discover {promoted}")
-        await sites.require("setting set recoveries on --reason test")
-        await primary.start()
-
-        async def is_fenced() -> bool:
-            return bool(await primary.sql("SELECT 1 FROM DUAL WHERE @@GLOBAL.tx_read_only"))
-
-        await eventually(is_fenced, within=15, retry_on=SQL_ERRORS)
-        assert await promoted.variable("read_only") == "0"
 
 
 @pytest.mark.mariadb

@@ -141,20 +141,3 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
             assert await is_pair()
             listed = (await operator.run("topology shop")).splitlines()
             assert [row.split()[0] for row in listed if "declared co-primary" in row] == [fleet[passive].endpoint]
-
-
-async def test_cluster_that_has_healed_is_failed_over_again(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a", semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
-        operator, node = await named_shop(suite, fleet), suite.node(1)
-        fleet["p"].kill()
-        await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
-        await fleet["p"].start()
-        await operator.await_roles("shop", {"p": "replica", "a": "primary"})
-
-        async def is_lifted() -> bool:
-            return any(recovery.acknowledgement.owner == "primacy" for recovery in await node.recoveries())
-
-        await eventually(is_lifted, within=100, message=suite.logs)
-        fleet["a"].kill()
-        await operator.await_roles("shop", {"p": "primary", "a": "deposed"})

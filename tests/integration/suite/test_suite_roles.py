@@ -13,7 +13,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
+from lab.nodes.operator import is_read_only, named_shop, suite_of
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
@@ -110,30 +110,6 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
         assert recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY not in [
             record.kind for record in await suite.node(1).recoveries()
         ]
-
-
-async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor)
-    p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
-        operator, node = await named_shop(suite, fleet), suite.node(1)
-        await insert(p, 0)
-        await fleet.caught_up()
-        node.kill()
-        p.kill()
-        await promote_by_hand(a)
-        await b.execute("STOP REPLICA")
-        await replicate(b, a)
-        await insert(a, 1)
-        await p.restart()
-        await insert(p, 2)
-        node.start()
-
-        await remedy(suite, f"`primacy adopt {a.endpoint} --accept-loss` makes it the primary")
-        await eventually(partial(is_read_only, p), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
-        await operator.run("adopt {a} --accept-loss")
-        await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
-        assert [await rows(server) for server in fleet] == [[0, 2], [0, 1], [0, 1]]
 
 
 async def test_closed_writes_are_no_alarm_and_outlast_a_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:

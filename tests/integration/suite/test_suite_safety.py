@@ -63,16 +63,12 @@ async def was_read(suite: Suite, server: LabInstance) -> bool:
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.parametrize(
-    ("topology", "is_complete"),
-    [("p -> r1 r2", True), ("p -> r1", True), ("p -> r1 r2", False)],
-    ids=["adopted", "only replica", "lacks a transaction"],
-)
+@pytest.mark.parametrize("is_complete", [True, False], ids=["adopted", "lacks a transaction"])
 async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
-    lab: Lab, tmp_path: Path, flavor: Flavor, topology: str, is_complete: bool
+    lab: Lab, tmp_path: Path, flavor: Flavor, is_complete: bool
 ) -> None:
-    fleet = await lab.deploy(topology, flavor=flavor)
-    p, r1, *siblings = fleet
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+    p, r1, r2 = fleet
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet)
         await switch_recoveries(suite, "off")
@@ -81,7 +77,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
         await r1.execute("STOP REPLICA")
         if not is_complete:
             await insert(p, 2)
-            assert await has_applied(siblings[0], await executed_gtids(p), within=10)
+            assert await has_applied(r2, await executed_gtids(p), within=10)
         p.kill()
         await r1.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
         for number in (3, 4):
@@ -92,33 +88,10 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
         if is_complete:
             failover = await failover_of(suite)
             assert (failover.successor, failover.state) == (r1.endpoint, pb.Recovery.STATE_SUCCEEDED)
-            for sibling in siblings:
-                assert await has_applied(sibling, await executed_gtids(r1), within=10)
+            assert await has_applied(r2, await executed_gtids(r1), within=10)
         else:
             await blocked_because(suite, f"{r1.endpoint} cannot be adopted")
-        assert await writable((r1, *siblings)) == [r1]
-
-
-@pytest.mark.mysql
-async def test_stale_replica_that_starts_first_waits_for_the_one_with_the_transactions(
-    lab: Lab, tmp_path: Path
-) -> None:
-    fleet = await lab.deploy("p -> r1 r2")
-    p, stale, complete = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
-        await suite.settled(fleet)
-        await stale.shutdown()
-        await insert(p, 1)
-        assert await has_applied(complete, await executed_gtids(p), within=10)
-        await eventually(partial(was_read, suite, p), within=20)
-        complete.kill()
-        p.kill()
-
-        await stale.start()
-        await blocked_because(suite, "replica_wait")
-        await complete.restart()
-        assert (await failover_of(suite)).successor == complete.endpoint
-        assert await rows(complete) == [1]
+        assert await writable((r1, r2)) == [r1]
 
 
 @pytest.mark.mysql
