@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 import os
 import signal
+import time
 import uuid
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -24,6 +26,8 @@ from primacy.consensus.v1 import (
     audit_pb2_grpc,
     consensus_pb2,
     consensus_pb2_grpc,
+    journal_pb2,
+    journal_pb2_grpc,
     primary_pb2,
     primary_pb2_grpc,
     registry_pb2,
@@ -43,6 +47,7 @@ from lab.process import ServerProcess
 from lab.proxy import TcpProxy
 from lab.uplink import Uplink
 from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
+from services.discovery.publisher import GATHER_S
 from services.shared.registry.items import FLEET
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.interpreter import PYTHON
@@ -255,6 +260,36 @@ class SuiteNode:
         )
         return complete and (primary or fleet.primary).endpoint in await self.primaries()
 
+    async def caught_up(self, commit_index: int, *, within: float) -> None:
+        """Wait until its services have the log up to an index, and a new reading of each known server."""
+        soon = partial(eventually, within=within, retry_on=grpc.aio.AioRpcError, message=f"{self.name} catches up")
+
+        async def has_log() -> bool:
+            return (await self.status()).applied_index >= commit_index
+
+        async def has_probed() -> bool:
+            requests = [discovery_pb2.RefreshRequest(instance=endpoint) for endpoint in await self.instances()]
+            await asyncio.gather(*(self.discovery.Refresh(request) for request in requests))
+            return True
+
+        await soon(has_log)
+        await soon(has_probed)
+        # Discovery may hold a reading back for one batch, and then sends it with the next.
+        await soon(partial(self._has_readings_after, time.monotonic() + 2 * GATHER_S))
+        await soon(self._has_journal)
+
+    async def _has_readings_after(self, time_s: float) -> bool:
+        """Analysis and recovery do not report the revision of their topology, but the age of its newest reading."""
+        age_s = time.monotonic() - time_s
+        views = await self.analysis.ListFindings(analysis_pb2.ListFindingsRequest()), (await self.health()).fleet
+        return all(view.HasField("staleness") and view.staleness.ToNanoseconds() < age_s * 1e9 for view in views)
+
+    async def _has_journal(self) -> bool:
+        journal = journal_pb2_grpc.JournalServiceStub(self.channel(Service.CONSENSUS))
+        records = (await journal.ListRecords(journal_pb2.ListRecordsRequest())).records
+        is_open = {recovery.recovery_id: not recovery.HasField("end_time") for recovery in await self.recoveries()}
+        return all(is_open.get(record.recovery_id) == record.open for record in records)
+
     async def close(self) -> None:
         """Close its channels and end its processes."""
         for channel in self._channels.values():
@@ -368,6 +403,14 @@ class Suite:
             return all(known) and any(lease.name == "recovery" for lease in leases)
 
         await eventually(all_know, within=within, retry_on=grpc.aio.AioRpcError, message=self.logs)
+
+    async def caught_up(self, *, within: float = 60.0) -> None:
+        """Wait until consensus, discovery, analysis and recovery of each running node know what has happened so far.
+
+        It does not wait for what follows from that: a recovery, a rehearsal, or the review of conditions.
+        """
+        commit_index = (await (await self.leader(within=within)).status()).commit_index
+        await asyncio.gather(*(node.caught_up(commit_index, within=within) for node in self.running))
 
     async def set_policy(self, **values: Any) -> None:
         """Replace the policy of the fleet."""

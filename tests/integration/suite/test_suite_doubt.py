@@ -65,8 +65,7 @@ async def test_switchover_by_sql_without_gtids_needs_consent(lab: Lab, tmp_path:
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await switch_gtid_off(p, a)
-        for server in fleet:
-            await suite.discover(server)
+        await suite.caught_up()
         await a.execute("STOP REPLICA")
         for number in range(20):
             await insert(p, number)

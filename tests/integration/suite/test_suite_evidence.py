@@ -182,6 +182,7 @@ async def test_replica_of_a_pair_that_was_promoted_by_hand_is_adopted_while_reco
             request_id=str(uuid.uuid4()), owner="ada", reason="test", name="recoveries", value="off"
         )
         await node.registry.SetSetting(off, timeout=10)
+        await suite.caught_up()
         p.kill()
         await r1.execute("STOP REPLICA", *reset, "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
         await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
@@ -210,7 +211,7 @@ async def test_lagging_former_primary_that_is_promoted_by_hand_during_the_outage
         await run("setting set recoveries off --reason test")
         await p.execute("STOP REPLICA")
         await r1.execute("INSERT INTO app.writes (id) VALUES (1)")
-        await probe(node, r1)
+        await suite.caught_up()
         r1.kill()
         await finding_of(node, r1, analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
         await p.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (2)")

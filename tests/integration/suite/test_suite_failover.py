@@ -187,6 +187,7 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
     async with Suite(fleet, tmp_path) as suite:
         await suite.settled(fleet)
         await suite.set_policy(failure_timeout=timedelta(seconds=2))
+        await suite.caught_up()
         with Writer((fleet.primary, *fleet.replicas)) as writer:
             await _writing(writer)
             fleet.primary.stop()

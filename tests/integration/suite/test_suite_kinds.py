@@ -25,7 +25,6 @@ from lab.eventually import eventually
 from lab.nodes.outcome import ENDED_WELL, fence_of, is_writable, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import has_unapplied, is_replicating, replicate
-from services.shared.topology.convert import instance_from_proto
 from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
@@ -74,10 +73,6 @@ async def seen(suite: Suite, holds: Callable[[dict[str, topology_pb2.Instance]],
     await eventually(is_so, within=30, retry_on=(KeyError, grpc.aio.AioRpcError), message=suite.logs)
 
 
-def reads_from(known: dict[str, topology_pb2.Instance], replica: LabInstance) -> list[str]:
-    return [channel.source for channel in known[replica.endpoint].channels]
-
-
 async def follows(replica: LabInstance, source: LabInstance) -> bool:
     return await source_of(replica) == source.endpoint
 
@@ -111,10 +106,8 @@ async def intermediate_is_dead(suite: Suite, fleet: Fleet) -> None:
         assert await follows(replica, x)
         await eventually(partial(has, replica, 1, 2, 3), within=20)
     await i.start()
-    await seen(
-        suite,
-        lambda known: known[i.endpoint].reading.last_check_valid and instance_from_proto(known[i.endpoint]).steady,
-    )
+    await eventually(partial(is_replicating, i), within=20)
+    await suite.caught_up()
 
 
 async def primary_is_read_only(suite: Suite, fleet: Fleet) -> None:
@@ -177,16 +170,14 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
     """The other one takes over; the dead one comes back writable, is fenced, and the pair replicates both ways."""
     p, x = fleet["p"], fleet["x"]
     await replicate(p, x)
-    await seen(suite, lambda known: known[p.endpoint].co_primary and known[x.endpoint].co_primary)
     await eventually(partial(is_replicating, p), within=20)
-    await seen(suite, lambda known: instance_from_proto(known[p.endpoint]).steady)
     instance = x.endpoint
     request = registry_pb2.BeginDowntimeRequest(
         request_id=str(uuid.uuid4()), owner="me", reason="test", instance=instance
     )
     request.duration.FromSeconds(3600)
     await suite.node(1).registry.BeginDowntime(request, timeout=5)
-    await seen(suite, lambda known: known[x.endpoint].HasField("downtime"))
+    await suite.caught_up()
     p.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
     assert (await suite.node(1).instances())[x.endpoint].HasField("downtime"), "only an operator ends it"
@@ -276,7 +267,7 @@ async def replica_that_has_most_is_lost(suite: Suite, fleet: Fleet) -> LabInstan
     await r3.execute("STOP REPLICA SQL_THREAD")  # Who applies it feeds the successor, and nothing is lost.
     await insert(p, 2)
     await eventually(partial(has_unapplied, r3), within=10)
-    await seen(suite, lambda known: known[r3.endpoint].promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
+    await suite.caught_up()
     p.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, p)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES, MessageToJson(recovery)
@@ -314,7 +305,7 @@ async def former_primary_with_nothing_of_its_own_rejoins(suite: Suite, fleet: Fl
     await suite.node(1).recovery.Acknowledge(
         policy_pb2.AcknowledgeRequest(owner="ada", reason="seen", all=True), timeout=10
     )
-    await seen(suite, lambda known: reads_from(known, second) == [first.endpoint])
+    await suite.caught_up()
     first.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, first)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
@@ -339,8 +330,8 @@ async def role_that_people_move_is_followed_by_the_directory(
     await new.execute("STOP REPLICA", "RESET REPLICA ALL")
     await replicate(old, new)
     # A writer that is seen before its predecessor follows it is adopted by a recovery.
-    await seen(suite, lambda known: reads_from(known, old) == [new.endpoint] and known[old.endpoint].read_only)
-    await seen(suite, lambda known: instance_from_proto(known[old.endpoint]).replicating)
+    await eventually(partial(is_replicating, old), within=20)
+    await suite.caught_up()
     await new.execute("SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF")
 
     async def told() -> primary_pb2.Primary | None:

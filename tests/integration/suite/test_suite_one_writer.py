@@ -18,7 +18,6 @@ from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import is_replicating, replicate
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.registry.policy import Durability, WithoutObservers
-from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
@@ -60,11 +59,8 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
 
         await r2.execute(f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '{p.host}', SOURCE_PORT = {p.port}")
 
-        async def seen() -> bool:
-            known = (await node.instances())[r2.endpoint]
-            return known.channels_left_over and instance_from_proto(known).steady
-
-        await eventually(seen, within=10)
+        await suite.caught_up()
+        assert (await node.instances())[r2.endpoint].channels_left_over
         r2.kill()
         failed_over = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r2)
         assert failed_over.state == recovery_pb2.Recovery.STATE_SUCCEEDED, failed_over
@@ -159,14 +155,11 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
         async def has_failed() -> bool:
             return any(finding.instance == p.endpoint and finding.actionable for finding in await node.findings())
 
-        async def is_promoted() -> bool:
-            return instance_from_proto((await node.instances())[r1.endpoint]).leads
-
         p.kill()
         await eventually(has_failed, within=20)
         await r1.execute("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000000)")
-        await eventually(is_promoted, within=20)
+        await suite.caught_up()
         await p.restart()  # Writable, as it was deployed.
         fenced = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
         assert fenced.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fenced

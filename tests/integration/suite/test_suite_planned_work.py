@@ -145,10 +145,8 @@ async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> N
 
         await fleet["b"].execute("INSERT INTO app.writes (id) VALUES (1)")
 
-        async def warns() -> bool:
-            return "transactions that the primary lacks" in await operator.run("retire {b} --plan")
-
-        await eventually(warns, within=30, message=suite.logs)
+        await suite.caught_up()
+        assert "transactions that the primary lacks" in await operator.run("retire {b} --plan")
 
 
 async def test_writes_on_an_old_mariadb_primary_correct_the_story_of_its_switchover(lab: Lab, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
 from lab.nodes.outcome import assert_conditions
-from lab.replication import replicate
+from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -128,7 +128,8 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
             instances = await node.instances()
             return all(instances[fleet[name].endpoint].co_primary for name in "pa")
 
-        await eventually(is_pair, within=20, message=suite.logs)
+        await eventually(partial(is_replicating, fleet["p"]), within=20)
+        await suite.caught_up()
         assert "has the co-primary" in await operator.run("switchover shop --to {b}", code=1)
         for active, passive in (("a", "p"), ("p", "a")):
             await operator.run("switchover shop")

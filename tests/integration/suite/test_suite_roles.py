@@ -87,10 +87,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
         await operator.run("switchover shop --to {a}")
         await wipe(p, lab)
 
-        async def is_down() -> bool:
-            return not (await suite.node(1).instances())[p.endpoint].reading.last_check_valid
-
-        await eventually(is_down, within=20)
+        await suite.caught_up()
         await operator.run("server forget {p}")
         await p.start("--read-only=ON")
         await p.execute("RESET MASTER" if flavor is Flavor.MARIADB else "RESET BINARY LOGS AND GTIDS")

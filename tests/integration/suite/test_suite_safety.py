@@ -12,7 +12,7 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Lab, LabInstance
+from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.outcome import writable
@@ -58,10 +58,6 @@ async def blocked_because(suite: Suite, text: str) -> None:
     await eventually(is_blocked, within=40, message=suite.logs)
 
 
-async def was_read(suite: Suite, server: LabInstance) -> bool:
-    return (await suite.node(1).instances())[server.endpoint].executed_gtid_set == await executed_gtids(server)
-
-
 @pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.parametrize("is_complete", [True, False], ids=["adopted", "lacks a transaction"])
 async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
@@ -82,7 +78,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
         await r1.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
         for number in (3, 4):
             await insert(r1, number)
-        await eventually(partial(was_read, suite, r1), within=20)
+        await suite.caught_up()
         await switch_recoveries(suite, "on")
 
         if is_complete:
@@ -129,10 +125,10 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
     await r1.execute("FLUSH BINARY LOGS", "PURGE BINARY LOGS TO 'binlog.000002'")
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
-        for replica in (r1, r2):
-            await eventually(partial(was_read, suite, replica), within=20, retry_on=KeyError)
+        await suite.discover(p)
         done = await command(suite, "server", "rule", "set", r1.endpoint, "prefer")
         assert done.code == 0, done
+        await suite.caught_up()
         p.kill()
         failover = await failover_of(suite)
         assert (failover.successor, list(failover.lost_replicas)) == (r2.endpoint, [])

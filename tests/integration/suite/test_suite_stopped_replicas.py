@@ -116,6 +116,7 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
             await suite.settled(fleet)
             await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
+            await suite.caught_up()
             p.kill()
             await p.shutdown()
             await p.start("--read-only")
