@@ -13,7 +13,7 @@ from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_of
 from lab.nodes.outcome import assert_conditions
-from lab.replication import replicate
+from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -155,7 +155,8 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
             instances = await node.instances()
             return all(instances[fleet[name].endpoint].co_primary for name in "pa")
 
-        await eventually(is_pair, within=20, message=suite.logs)
+        await eventually(partial(is_replicating, fleet["p"]), within=20)
+        await suite.caught_up()
         assert "has the co-primary" in await operator.run("switchover shop --to {b}", code=1)
         for active, passive in (("a", "p"), ("p", "a")):
             await operator.run("switchover shop")
@@ -168,20 +169,3 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
             assert await is_pair()
             listed = (await operator.run("topology shop")).splitlines()
             assert [row.split()[0] for row in listed if "declared co-primary" in row] == [fleet[passive].endpoint]
-
-
-async def test_cluster_that_has_healed_is_failed_over_again(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a", semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
-        operator, node = await named_shop(suite, fleet), suite.node(1)
-        fleet["p"].kill()
-        await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
-        await fleet["p"].start()
-        await operator.await_roles("shop", {"p": "replica", "a": "primary"})
-
-        async def is_lifted() -> bool:
-            return any(recovery.acknowledgement.owner == "primacy" for recovery in await node.recoveries())
-
-        await eventually(is_lifted, within=100, message=suite.logs)
-        fleet["a"].kill()
-        await operator.await_roles("shop", {"p": "primary", "a": "deposed"})

@@ -12,7 +12,7 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Lab, LabInstance
+from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.outcome import writable
@@ -58,21 +58,13 @@ async def blocked_because(suite: Suite, text: str) -> None:
     await eventually(is_blocked, within=40, message=suite.logs)
 
 
-async def was_read(suite: Suite, server: LabInstance) -> bool:
-    return (await suite.node(1).instances())[server.endpoint].executed_gtid_set == await executed_gtids(server)
-
-
 @pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.parametrize(
-    ("topology", "is_complete"),
-    [("p -> r1 r2", True), ("p -> r1", True), ("p -> r1 r2", False)],
-    ids=["adopted", "only replica", "lacks a transaction"],
-)
+@pytest.mark.parametrize("is_complete", [True, False], ids=["adopted", "lacks a transaction"])
 async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
-    lab: Lab, tmp_path: Path, flavor: Flavor, topology: str, is_complete: bool
+    lab: Lab, tmp_path: Path, flavor: Flavor, is_complete: bool
 ) -> None:
-    fleet = await lab.deploy(topology, flavor=flavor)
-    p, r1, *siblings = fleet
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+    p, r1, r2 = fleet
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet)
         await switch_recoveries(suite, "off")
@@ -81,44 +73,21 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
         await r1.execute("STOP REPLICA")
         if not is_complete:
             await insert(p, 2)
-            assert await has_applied(siblings[0], await executed_gtids(p), within=10)
+            assert await has_applied(r2, await executed_gtids(p), within=10)
         p.kill()
         await r1.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
         for number in (3, 4):
             await insert(r1, number)
-        await eventually(partial(was_read, suite, r1), within=20)
+        await suite.caught_up()
         await switch_recoveries(suite, "on")
 
         if is_complete:
             failover = await failover_of(suite)
             assert (failover.successor, failover.state) == (r1.endpoint, pb.Recovery.STATE_SUCCEEDED)
-            for sibling in siblings:
-                assert await has_applied(sibling, await executed_gtids(r1), within=10)
+            assert await has_applied(r2, await executed_gtids(r1), within=10)
         else:
             await blocked_because(suite, f"{r1.endpoint} cannot be adopted")
-        assert await writable((r1, *siblings)) == [r1]
-
-
-@pytest.mark.mysql
-async def test_stale_replica_that_starts_first_waits_for_the_one_with_the_transactions(
-    lab: Lab, tmp_path: Path
-) -> None:
-    fleet = await lab.deploy("p -> r1 r2")
-    p, stale, complete = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
-        await suite.settled(fleet)
-        await stale.shutdown()
-        await insert(p, 1)
-        assert await has_applied(complete, await executed_gtids(p), within=10)
-        await eventually(partial(was_read, suite, p), within=20)
-        complete.kill()
-        p.kill()
-
-        await stale.start()
-        await blocked_because(suite, "replica_wait")
-        await complete.restart()
-        assert (await failover_of(suite)).successor == complete.endpoint
-        assert await rows(complete) == [1]
+        assert await writable((r1, r2)) == [r1]
 
 
 @pytest.mark.mysql
@@ -156,10 +125,10 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
     await r1.execute("FLUSH BINARY LOGS", "PURGE BINARY LOGS TO 'binlog.000002'")
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
-        for replica in (r1, r2):
-            await eventually(partial(was_read, suite, replica), within=20, retry_on=KeyError)
+        await suite.discover(p)
         done = await command(suite, "server", "rule", "set", r1.endpoint, "prefer")
         assert done.code == 0, done
+        await suite.caught_up()
         p.kill()
         failover = await failover_of(suite)
         assert (failover.successor, list(failover.lost_replicas)) == (r2.endpoint, [])

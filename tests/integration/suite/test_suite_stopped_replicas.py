@@ -107,6 +107,7 @@ async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(fl
             await eventually(partial(is_replicating, r1), within=30, message=suite.logs)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor, tmp_path: Path) -> None:
     async with Lab() as lab:
@@ -115,6 +116,7 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
             await suite.settled(fleet)
             await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
+            await suite.caught_up()
             p.kill()
             await p.shutdown()
             await p.start("--read-only")
