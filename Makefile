@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants guard-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults fuzz search release-data release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults fuzz search release-data release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -195,10 +195,13 @@ simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]
 	@$(PYTHON) -m tests.consensus.raft_simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
 
-mutants: guard-mutants simulator-mutants consensus-mutants ## Break recovery's guards and the rules of consensus, and plant faults for the simulator; each must be detected
+mutants: guard-mutants rule-mutants simulator-mutants consensus-mutants ## Break recovery's guards, its decision and the rules of consensus, and plant faults for the simulator; each must be detected
 
 guard-mutants: setup
 	@$(PYTHON) -m tests.simulation.guard_mutants
+
+rule-mutants: setup
+	@$(PYTHON) -m tests.simulation.rule_mutants
 
 simulator-mutants: setup
 	@$(PYTHON) -m tests.simulation.mutants --jobs $(JOBS)
