@@ -382,7 +382,8 @@ class Declarations:
         async def attempt() -> Outcome:
             server = await self._node.executor.read(self._instance(endpoint))
             record = self._idle(self._record(server.cluster_id))
-            return await self._apply(record, declarations.same_data(record, server), dry_run=dry_run)
+            declaration = declarations.same_data(record, self._state.snapshot.members(record.cluster_id), server)
+            return await self._apply(record, declaration, dry_run=dry_run)
 
         return await self._repeating(attempt)
 

@@ -249,9 +249,11 @@ class RecoveryApp:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}", promotes=True)
         for server in decision.cancels_changes:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}")
-        if cluster_id in self._recoveries.clusters:
-            return False
         record = self._state.primaries.get(cluster_id)
+        if cluster_id in self._recoveries.clusters:
+            if decision.notes and record is not None and self._state.open_record(cluster_id) is not None:
+                self._recoveries.note_beside(cluster_id, partial(self._note, record, decision))
+            return False
         if decision.publish is not None and record is None:
             self._new_clusters[cluster_id] = None
             return False

@@ -85,6 +85,7 @@ class Recoveries:
         self._tasks = asyncio.TaskGroup()
         self._working: dict[str, asyncio.Task[None]] = {}
         self._resting: set[str] = set()
+        self._noting: set[str] = set()
         self._housekeeping: set[str] = set()
         """Clusters whose work is short, was not requested, and keeps the primary."""
         self._registering: dict[str, RecoveryKind] = {}
@@ -130,6 +131,20 @@ class Recoveries:
         self._housekeeping.add(cluster_id)
         self._working[cluster_id] = self._tasks.create_task(self._run(cluster_id, work, reply))
         return True
+
+    def note_beside(self, cluster_id: str, write: Work) -> None:
+        """Start a change of the record beside an open recovery. If it fails, the next decision repeats it."""
+
+        async def note() -> None:
+            try:
+                with suppress(LeaseLost, DomainError, JournalRefused, JournalUnavailable):
+                    await write()
+            finally:
+                self._noting.discard(cluster_id)
+
+        if cluster_id not in self._noting:
+            self._noting.add(cluster_id)
+            self._tasks.create_task(note())
 
     async def _run(self, cluster_id: str, work: Work, reply: asyncio.Future[Any] | None) -> None:
         try:

@@ -62,7 +62,7 @@ HANDLING: Final[Mapping[Cause, Handling]] = {
     #                                replicates, promoted, donor
     Cause.SKIPPED:          Handling(True,  Use.LAST,  Use.LAST),
     Cause.INJECTED:         Handling(True,  Use.LAST,  Use.LAST),
-    Cause.FILTERED:         Handling(True,  Use.LAST,  Use.NEVER, needs_backup=False, is_alarm=False),
+    Cause.FILTERED:         Handling(True,  Use.LAST,  Use.NEVER, is_alarm=False),
     Cause.WRITE_ON_REPLICA: Handling(True,  Use.LAST,  Use.LAST,  needs_backup=False, hides_loss=False),
     Cause.PROMOTION:        Handling(True,  Use.LAST,  Use.NEVER),
     Cause.MISSED_RESTART:   Handling(True,  Use.LAST,  Use.LAST),

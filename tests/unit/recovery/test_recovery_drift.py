@@ -10,13 +10,13 @@ import pytest
 
 from services.recovery.core.cluster.record import ClusterRecord, StopCause
 from services.recovery.core.decision.decision import Decision
-from services.recovery.core.decision.declarations import same_data
+from services.recovery.core.decision.declarations import same_data, why_drift_returns
 from services.recovery.core.decision.notes import notes_of_end, notes_of_steps
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.operations import InjectEmpty, SkipEventGroup, StartReplica
@@ -24,6 +24,7 @@ from services.recovery.messages.convert import member_from_proto, members_to_pro
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.drift import HANDLING, Cause, Drift, Drifts, Use, merged
 from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.role import Role
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
@@ -144,10 +145,11 @@ def test_donor_without_drift_is_preferred() -> None:
 def test_replica_gets_the_drift_of_its_source_and_is_not_confirmed_before_that() -> None:
     record = drifting(A, SKIPPED)
     assert noted(record, UP, A, BELOW_A) == {"b": (SKIPPED,)}
+    assert noted(record, UP, A, replace(BELOW_A, reading=UNREADABLE)) == {"b": (SKIPPED,)}
     assert not noted(record, UP, A, B)
     with pytest.raises(DeclarationRefused, match="its source"):
-        same_data(with_facts(record, B, drift=(SKIPPED,)), BELOW_A)
-    assert [note.drift for note in same_data(record, A).update.notes] == [()]
+        same_data(with_facts(record, B, drift=(SKIPPED,)), [UP], BELOW_A)
+    assert [note.drift for note in same_data(record, [UP], A).update.notes] == [()]
 
 
 @pytest.mark.parametrize(
@@ -170,12 +172,25 @@ def test_drift_of_filters_outlasts_them_but_does_not_extend_to_later_transaction
     assert not noted(drifting(A, until), UP, replica("a", 120, **LIVE), B)
 
 
-@pytest.mark.parametrize(("error", "drift"), [(1062, (Drift(Cause.SKIPPED, gtids(100)),)), (1205, ()), (1114, ())])
-def test_applier_that_is_past_a_conflict_may_have_skipped_it(error: int, drift: Drifts) -> None:
-    (stopped,) = decided(RECORD, UP, replica("a", sql_state=ThreadState.OFF, sql_errno=error, **LIVE), B).notes
-    assert not stopped.drift
-    (running,) = decided(with_facts(RECORD, A, stop_cause=stopped.stop_cause), UP, A, B).notes
-    assert (running.drift, running.stop_cause) == (drift, None)
+@pytest.mark.parametrize("role", [Role.REPLICA, Role.DIVERGED])
+@pytest.mark.parametrize(("error", "has_drift"), [(1062, True), (1396, True), (1205, False), (1114, False)])
+def test_applier_that_is_past_a_conflict_may_have_skipped_it(role: Role, error: int, has_drift: bool) -> None:
+    record = with_facts(RECORD, A, role=role)
+    for reading in (replica("a", sql_state=ThreadState.OFF, sql_errno=error, **LIVE), replace(A, channels=())):
+        for note in decided(record, UP, reading, B).notes:
+            record = with_facts(record, A, stop_cause=note.stop_cause, drift=note.drift)
+    assert not any(member.drift for member in record.members)
+    (running,) = decided(record, UP, A, B).notes
+    assert (running.drift, running.stop_cause) == ((Drift(Cause.SKIPPED, gtids(100)),) * has_drift, None)
+
+
+def test_copy_has_the_drift_that_its_donor_gets_meanwhile() -> None:
+    copy = Step(1, StepKind.COPY, B.key, source=A.key, state=StepState.DONE)
+    steps, cluster = (copy, replace(copy, kind=StepKind.COMPARE)), cluster_of(UP, A, B, record=RECORD)
+    rebuild = Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, state=RecoveryState.SUCCEEDED, steps=steps)
+    run = Run(rebuild, cluster, timedelta(seconds=1))
+    run.snapshot = cluster.snapshot
+    assert [(note.endpoint, note.drift) for note in notes_of_end(drifting(A, SKIPPED), run)] == [(B.key, (SKIPPED,))]
 
 
 @pytest.mark.parametrize(
@@ -191,6 +206,7 @@ def test_write_on_a_mariadb_replica_is_drift(of_replica: str, of_primary: Mariad
     present = mariadb_primary(reading=READ, mariadb_gtid_state=of_primary)
     writer = mariadb_replica("a", mariadb_gtid_state=MariadbGtidState("0-1-100", of_replica), **LIVE)
     assert noted(record_of(UP, A), present, writer) == ({"a": (Drift(Cause.WRITE_ON_REPLICA),)} if has_drift else {})
+    assert bool(why_drift_returns(RECORD, [present], writer)) is has_drift
 
 
 GTID = f"{uuid(1)}:50"

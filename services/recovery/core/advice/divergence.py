@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
-from services.recovery.core.cluster.drift import passed_on
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
 )
-from services.shared.topology.drift import drift_text, handling_of
+from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
@@ -65,8 +65,8 @@ def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
 
 
 def of_drift(_: Problem, replica: Instance, known: DecisionInput) -> Advice:
-    """Return the two ends of drift. A confirmation is left out while the source would pass it on again."""
-    rebuild, sources = rejoin.rebuild(known, replica.key), filter(None, map(known.cluster.record_at, replica.sources))
-    if any(handling_of(passed_on(source.drift)).is_alarm for source in sources):
+    """Return the two ends of drift: a copy, and the word of an operator."""
+    rebuild, cluster = rejoin.rebuild(known, replica.key), known.cluster
+    if cluster.record is None or why_drift_returns(cluster.record, cluster.servers, replica):
         return rebuild
     return rebuild | Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from services.recovery.core.cluster.classify import new_setback
-from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.stops import has_passed_conflict
 from services.recovery.core.servers.positions import parsed, received, without
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.extra_transactions import has_unreplicated_write, written_past
@@ -36,13 +37,6 @@ def _shown_by(server: Instance, record: MemberRecord | None) -> Iterator[Drift]:
         yield Drift(Cause.FILTERED)
     if record is not None and has_passed_conflict(record, server):
         yield Drift(Cause.SKIPPED, server.executed_gtid_set)
-
-
-def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
-    """Return whether an applier runs again after a conflict. No status shows if the transaction was skipped."""
-    if record.stop_cause is not StopCause.CONFLICT or not replica.channels:
-        return False
-    return all(channel.sql_state is ThreadState.ON for channel in replica.channels)
 
 
 def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:

@@ -28,7 +28,7 @@ class StopCause(enum.Enum):
     PASSING_ERROR = "passing_error"
     """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
     CONFLICT = "conflict"
-    """Its applier has met a row or a table that differs from that of its source."""
+    """Its applier has stopped at a transaction that does not fit its data, and has not run since."""
     LASTING = "lasting"
     """An operator has stopped it, it has no channel or another error, or the cause is not known."""
 

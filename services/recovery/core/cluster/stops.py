@@ -19,23 +19,40 @@ from services.shared.topology.sources import SLOWEST_RETRY
 
 _LOCK_ERRORS: Final = frozenset({1205, 1213})
 """A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
-_CONFLICTS: Final = frozenset({1007, 1008, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1451, 1452})
-"""A database, a table, a column, a key or a row exists although it should not, or is missing."""
 _AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
 """Errors of a parallel worker that has stopped only because an earlier transaction has failed."""
+_NO_CONFLICT: Final = _LOCK_ERRORS | _AFTER_OTHER_WORKER | {
+    3, 1021, 1114,  # A disk or a table is full.
+    1053, 1317, 1756, 1927,  # The applier was killed.
+    1290, 1792, 1836,  # The server is fenced.
+    1594, 1872, 13121, 13124,  # The relay log cannot be read.
+}  # fmt: skip
+"""Errors of an applier that no skipped transaction would end."""
+
+
+def has_conflict(replica: Instance) -> bool:
+    """Return whether an applier has stopped at a transaction that does not fit its rows, tables or accounts."""
+    return any(_errors(channel) - _NO_CONFLICT for channel in replica.channels)
+
+
+def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
+    """Return whether an applier runs again after a conflict. No status shows if the transaction was skipped."""
+    if record.stop_cause is not StopCause.CONFLICT or not replica.channels:
+        return False
+    return all(channel.sql_state is ThreadState.ON for channel in replica.channels)
 
 
 def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     """Return the cause by a reading and by the record, which may be of an earlier process; None: no thread is stopped.
 
-    A conflict or a lasting cause stays until all threads run again. No start of threads replaces a missing channel.
+    A lasting cause stays until all threads run again. No start of threads replaces a missing channel.
     """
+    if has_conflict(replica) or (record.stop_cause is StopCause.CONFLICT and not has_passed_conflict(record, replica)):
+        return StopCause.CONFLICT
     if not replica.channels:
         return StopCause.LASTING
     if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
         return None
-    if record.stop_cause is StopCause.CONFLICT or any(_errors(channel) & _CONFLICTS for channel in replica.channels):
-        return StopCause.CONFLICT
     channel, *others = replica.channels
     if others or record.stop_cause is StopCause.LASTING:
         return StopCause.LASTING

@@ -41,12 +41,16 @@ def decide(stored: DecisionInput) -> Decision:
     is_stored = known.open is not None or _drift(known.cluster) == _drift(stored.cluster)
     choose((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), known, decision)
 
-    if known.open is None:  # An open procedure alone changes the record.
+    if known.open is None:  # An open procedure alone changes roles.
         before = {member.record.server_uuid: member.record for member in stored.cluster.members}
         after = {record.server_uuid: record for record in _without_idle_back_offs(known, calls)}
         decision.notes = [record for uuid, record in after.items() if record != before.get(uuid)]
         decision.removed = [uuid for uuid in before if uuid not in after]
         decision.upstreams = upstreams_to_record(known)
+    elif known.open.kind is RecoveryKind.REBUILD and not stored.primary.record.drift:
+        # A copy takes hours, and the evidence of drift passes. That of the primary is for its server, too.
+        pairs = zip(stored.cluster.members, with_drift(stored).cluster.members, strict=True)
+        decision.notes = [now.record for old, now in pairs if now.record != old.record and now.key != known.open.failed]
     is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
     decision.is_settled = is_empty and _is_whole(known.cluster)
     return decision

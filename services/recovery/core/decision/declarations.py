@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.cluster.drift import drift_of, passed_on
+from services.recovery.core.cluster.drift import drift_by_writes, drift_of, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.decision.notes import as_primary, renewed
 from services.recovery.core.model.errors import DeclarationRefused
@@ -21,7 +21,7 @@ from services.recovery.core.servers.positions import applied_all
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
-from services.shared.topology.drift import handling_of, why_loss_hidden
+from services.shared.topology.drift import drift_text, handling_of, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -255,7 +255,7 @@ def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Ins
     return Declaration((effect,), RecordUpdate(partner=partner.server_uuid))
 
 
-def same_data(record: ClusterRecord, server: Instance) -> Declaration:
+def same_data(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> Declaration:
     """Record that an operator has compared or restored the rows of a member. Its GTIDs then decide about its role."""
     _require_own_data(record, server)
     member = record.member(server.server_uuid)
@@ -263,13 +263,22 @@ def same_data(record: ClusterRecord, server: Instance) -> Declaration:
         raise DeclarationRefused(f"{server.key} is not a member beside the primary {record.endpoint}")
     if not drift_of(member, server):
         return Declaration((f"{server.key} has no data drift",))
-    for source in (other for other in record.members if other.endpoint in server.sources):
-        if handling_of(passed_on(source.drift)).is_alarm:
-            raise DeclarationRefused(f"{server.key} would get the data drift of its source {source.endpoint} again")
+    if reason := why_drift_returns(record, servers, server):
+        raise DeclarationRefused(reason)
     confirmed = replace(member.with_data_of_primary(), process=server.process)
     note = confirmed if server.read_only else confirmed.unconfirmed()
     effect = f"{server.key} counts as having the rows of {record.endpoint}, as far as it has the same GTIDs"
     return Declaration((effect,), RecordUpdate(notes=(note,)))
+
+
+def why_drift_returns(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> str:
+    """Return why a replica would have drift again at once, whatever its rows are; empty = it would not."""
+    for source in (member for member in record.members if member.endpoint in server.sources):
+        if handling_of(passed_on(source.drift)).is_alarm:
+            return f"{server.key} would get the data drift of its source {source.endpoint} again"
+    primaries = (other for other in servers if other.server_uuid == record.server_uuid)
+    shown = (drift for primary in primaries for drift in drift_by_writes(server, Role.REPLICA, primary))
+    return (text := drift_text(shown, server.key)) and f"{text}, for as long as its binary log shows that"
 
 
 def acceptance(

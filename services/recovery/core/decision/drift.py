@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.drift import after_promotion, has_passed_conflict, passed_on
+from services.recovery.core.cluster.drift import after_promotion, passed_on
 from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.stops import has_conflict, has_passed_conflict
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.servers.positions import executed, received
@@ -20,7 +21,8 @@ from services.shared.topology.role import Role
 def with_drift(known: DecisionInput) -> DecisionInput:
     """Return the input with the drift that each member shows, has from its source, or gets from a promotion."""
     shown = {member.record.server_uuid: _shown(member, known) for member in known.cluster.members}
-    if not any(shown.values()):
+    readings = (member.reading for member in known.cluster.others if member.reading is not None)
+    if not any(shown.values()) and not any(map(has_conflict, readings)):
         return known
     primary = known.primary
     # A primary that has used GTIDs again is replaced if a replica has the originals, so it must be confirmed first.
@@ -33,7 +35,7 @@ def with_drift(known: DecisionInput) -> DecisionInput:
             records.append(replace(member.record, drift=() if of_all else own))
             continue
         fed = [drift for source in _feeding(member, known) for drift in passed_on(shown[source.record.server_uuid])]
-        records.append(_with_evidence_used(member, own).with_drift(*fed, *of_all))
+        records.append(_with_reading(member, own).with_drift(*fed, *of_all))
     return known.with_members(records)
 
 
@@ -48,12 +50,14 @@ def _shown(member: Member, known: DecisionInput) -> Drifts:
     return cluster.drift_of(reading)
 
 
-def _with_evidence_used(member: Member, drifts: Drifts) -> MemberRecord:
-    """Return a record with its drift, which does not extend to transactions after a conflict or after filters."""
+def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
+    """Return a record with its drift and its conflict. Drift does not extend to what follows its cause."""
     record, reading = replace(member.record, drift=drifts), member.reading
     if reading is None:
         return record
-    if has_passed_conflict(record, reading):
+    if has_conflict(reading):
+        record = replace(record, stop_cause=StopCause.CONFLICT)
+    elif has_passed_conflict(record, reading):
         record = record.without_conflict()
     if Drift(Cause.FILTERED) in drifts and has_filters(reading) is False:
         has = received(reading, reading.sources[0]) if reading.sources else executed(reading)
@@ -63,7 +67,8 @@ def _with_evidence_used(member: Member, drifts: Drifts) -> MemberRecord:
 
 def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
     """Yield the members whose transactions a member may have received since they have had drift."""
-    for source in (source for source in known.cluster.members if source.key in member.sources):
+    last = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
+    for source in (source for source in known.cluster.members if last is not None and source.key in last.sources):
         # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
         if source.role is not Role.PRIMARY or (
             not source.is_comparable and _has_reconnected(member, source) and not evidence.still_lacking(member, known)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.drift import drift_of, needs_row_check
+from services.recovery.core.cluster.drift import drift_of, needs_row_check, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
@@ -181,11 +181,20 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     subject = record.member_at(run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)
-        changed = subject if subject.role is Role.PRIMARY else _with_changed_data(subject, run.recovery)
+        is_importer = subject.role is Role.PRIMARY and not run.subject.co_primary  # No member has what it skips.
+        changed = subject if is_importer else _with_changed_data(subject, run.recovery)
+        changed = changed.with_drift(*_drift_of_copy(record, run))
         changed = with_back_off(_with_clients(changed, run), run.recovery, run.now)
         if changed != subject:
             notes[subject.server_uuid] = changed
     return list(notes.values())
+
+
+def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:
+    """Return the drift that the donor of a rebuild has got since it was chosen."""
+    copy = run.recovery.begun_copy
+    donor = None if copy is None or copy.source is None else record.member_at(run.snapshot, copy.source)
+    return () if donor is None or donor.role is Role.PRIMARY else passed_on(donor.drift)
 
 
 def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
