@@ -617,6 +617,23 @@ async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: F
 
 
 @case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
+async def write_on_a_mariadb_replica_is_remembered_across_two_failovers(fleet: Fleet) -> None:
+    p, r1, r2 = fleet.clusters[0].members
+    await r2.write(await connect(fleet.world, r2.host, r2.key, Account.PRIMACY, 1), None)
+    await wait(fleet, 7)
+    for primary in (p, r1):
+        assert fleet.clusters[0].published is primary
+        primary.kill()
+        await wait(fleet, 6)
+        await run(fleet, "acknowledge --all --reason seen")
+    p.start()
+    await wait(fleet, 12)
+
+    assert drift(fleet) == {"p": [Cause.PROMOTION], "r1": [Cause.PROMOTION]}
+    assert health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY
+
+
+@case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
 async def drift_of_a_donor_reaches_all_through_the_replica_that_catches_up(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     with fleet.world.cut((p.host, r2.host)):

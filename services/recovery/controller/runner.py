@@ -504,8 +504,8 @@ class RecoveryRunner:
         # One request ID for all attempts of all leaders, so that the primary is published only once.
         request_id = str(uuid.uuid5(uuid.UUID(recovery_id), str(successor)))
         token, publish, run = self._guard.token, self._node.publish, self._machine.run
-        drift = run.cluster.drift_of(run.successor)
-        notes = notes_of_publication(self._record_of_cluster, run.situation().servers, run.successor, recovery, drift)
+        servers = run.situation().servers
+        notes = notes_of_publication(self._record_of_cluster, servers, run.successor, recovery, run.cluster)
         published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
         if published.recovery_id != recovery_id:
             outcome = f"{published.endpoint} stays the primary of epoch {published.epoch}"

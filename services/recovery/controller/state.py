@@ -186,6 +186,8 @@ class NodeState:
                 self.problem_times.pop(cluster_id, None)
                 continue
             self.conditions[cluster_id] = tuple(cluster.conditions)
+            # A write on a MariaDB replica moves only its position, but the decision must record its drift.
+            self._versions[cluster_id] += bool(_with_errant(cluster.conditions) - _with_errant(before or ()))
             if before is None or shows_problem(self.primaries.get(cluster_id), before):
                 self.problem_times[cluster_id] = utc_now()
 
@@ -568,3 +570,9 @@ def _announced(primary: ClusterRecord) -> object:
         primary.closure,
         primary.subclusters,
     )
+
+
+def _with_errant(conditions: Iterable[Condition]) -> set[str]:
+    """Return the endpoints of the servers whose errant transactions these conditions report."""
+    causes = (cause for condition in conditions for cause in (condition, *condition.further_causes))
+    return {cause.instance for cause in causes if cause.reason == FindingKind.ERRANT_TRANSACTIONS.code}

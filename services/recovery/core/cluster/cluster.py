@@ -186,6 +186,9 @@ class Cluster:
     def drift_of(self, server: Instance) -> Drifts:
         """Return why a server may have other rows than its GTIDs imply: by the record, and by the readings."""
         record = self._record_of(server)
+        if record is not None and has_filters(server):  # Those of an import exclude nothing of the cluster.
+            channels = (channel for channel in server.channels if self.record_at(channel.source) is not None)
+            server = replace(server, channels=tuple(channels))
         drifts = drift_of(record, server)
         if server.mariadb_gtid_state is None or record is None or record.role is Role.PRIMARY:
             return drifts

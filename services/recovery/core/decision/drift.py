@@ -40,14 +40,10 @@ def with_drift(known: DecisionInput) -> DecisionInput:
 
 
 def _shown(member: Member, known: DecisionInput) -> Drifts:
-    """Return the drift of a member by its record and its reading. The filters of an import exclude nothing."""
-    cluster, reading = known.cluster, member.reading
-    if reading is None or (member.role is Role.PRIMARY and not member.has_restarted):
+    """Return the drift of a member by its record and its reading; the primary gets some only by a restart."""
+    if member.reading is None or (member.role is Role.PRIMARY and not member.has_restarted):
         return member.record.drift
-    if has_filters(reading):
-        channels = tuple(channel for channel in reading.channels if cluster.record_at(channel.source) is not None)
-        reading = replace(reading, channels=channels)
-    return cluster.drift_of(reading)
+    return known.cluster.drift_of(member.reading)
 
 
 def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:

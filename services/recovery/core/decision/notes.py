@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_of, needs_row_check, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind
@@ -75,7 +76,7 @@ def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
     """Return a new record of a server, which keeps only its drift, and whether privileged clients use it."""
     known = _member(record, server)
-    drift = () if record is None else drift_of(known, server)
+    drift = () if record is None else drift_of(known, replace(server, channels=()))  # Without filters of imports.
     return MemberRecord(
         server.server_uuid, server.key, role, drift=drift, has_privileged_clients=known.has_privileged_clients
     )
@@ -122,18 +123,19 @@ def notes_of_publication(
     servers: Sequence[Instance],
     primary: Instance,
     recovery: Recovery | None = None,
-    drift: Drifts = (),
+    before: Cluster | None = None,
 ) -> list[MemberRecord]:
     """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
 
     Args:
         servers: Those of the cluster, as last read.
         primary: In a recovery, as it was before its promotion.
-        drift: What the recovery knows of its drift; the record may not have that yet.
+        before: The cluster with its old primary, beside which readings show drift that the record may not have yet.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
     doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
-    notes = [as_primary(record, primary).with_drift(*drift)]
+    drift = (lambda _: ()) if before is None else before.drift_of
+    notes = [as_primary(record, primary).with_drift(*drift(primary))]
     for server in servers:
         member = _member(record, server)
         is_new = record is None or record.member(server.server_uuid) is None
@@ -144,7 +146,8 @@ def notes_of_publication(
         elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
             notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
-            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
+            role = Role.LEFT if server.key in moved else Role.REPLICA
+            notes.append(replace(member, role=role).with_drift(*drift(server)))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
     if replaced is not None and replaced.server_uuid != primary.server_uuid:
         inherited = _inherited(primary, replaced)

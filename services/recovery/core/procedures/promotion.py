@@ -103,6 +103,7 @@ def take_choice(run: Run, plan: Plan) -> None:
         lost_replicas=plan.lost_replicas,
     )
     reasons = {candidate.instance: candidate.reason for candidate in run.accept(plan).candidates}
+    run.add_drift(run.successor, run.situation().cluster.drift_of(run.successor))  # Its promotion ends the evidence.
     run.record_choice(plan.successor, reasons[run.successor.key])
 
 

@@ -178,7 +178,7 @@ class Run:
         return Situation(self._merged[1], recovery.failed, self.now, recovery.kind, **(known | facts))
 
     def add_drift(self, server: Instance, drifts: Drifts) -> None:
-        """Give a server the drift that its next step causes; the intent of that step stores it."""
+        """Give a server drift; the intent of its catch-up or its promotion stores it."""
         if drifts:
             self.cluster, self._merged = self.cluster.with_drift(server, drifts), None
 
