@@ -16,10 +16,12 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
 
     Attributes:
         stream_count: Streams that were opened.
+        is_failing: New streams fail, each with another message.
     """
 
     def __init__(self) -> None:
         self.stream_count = 0
+        self.is_failing = False
         self._changed = threading.Condition()
         self._response: primary_pb2.WatchPrimaryResponse | None = None
         self._threads = ThreadPoolExecutor(8)
@@ -45,6 +47,8 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
 
     def WatchPrimary(self, request: Any, context: Any) -> Iterator[primary_pb2.WatchPrimaryResponse]:
         self.stream_count += 1
+        if self.is_failing:
+            context.abort(grpc.StatusCode.UNAVAILABLE, f"no leader for stream {self.stream_count}")
         sent = None
         while context.is_active():
             with self._changed:

@@ -164,6 +164,20 @@ async def test_failing_listener_stops_neither_the_follower_nor_other_listeners(n
         follower.primary()
 
 
+async def test_outage_of_a_node_is_logged_when_it_begins_and_ends(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "primacy.client")
+    node, _ = nodes
+    node.is_failing = True
+    node.publish("db1:3306", epoch=1, revision=10)
+    with PrimaryFollower("shop", [node.endpoint], stream_deadline_s=600) as follower:
+        await eventually(lambda: node.stream_count > 3, within=60)
+        node.is_failing = False
+        await follows(follower, "db1:3306")
+    assert [record.levelname for record in caplog.records if node.endpoint in record.message] == ["WARNING", "INFO"]
+
+
 def test_invalid_arguments_are_refused(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="only over TLS"):
         PrimaryFollower("shop", ["127.0.0.1:1", "node2.invalid:14054"], token="s3cret")

@@ -103,6 +103,7 @@ class PrimaryFollower:
         self._drain_end_s = 0.0
         self._calls: dict[str, Any] = {}
         self._problems = dict.fromkeys(nodes, "no response yet")
+        self._failing: set[str] = set()
         self._threads = [
             threading.Thread(target=self._follow, args=(node,), name=f"primacy-{node}", daemon=True)
             for node in self._problems
@@ -226,6 +227,9 @@ class PrimaryFollower:
                     return
                 changed = True
             self._problems[node] = ""
+            if node in self._failing:
+                self._failing.remove(node)
+                log.info("%s reports the primary of %s again", node, self._request.cluster)
             self._confirmed_at = time.monotonic()
             if changed or (previous is not None and response.revision > previous.revision):
                 self._newest = response
@@ -249,9 +253,11 @@ class PrimaryFollower:
                 _notify(listener, primary)
 
     def _report(self, node: str, problem: str) -> None:
-        """Record the problem of a node, and log it if it is a new one."""
+        """Record the problem of a node. Attempts fail in many ways, so only the first of an outage is a warning."""
         if problem != self._problems[node] and not self._closed.is_set():
-            log.warning("no current primary of %s from %s: %s", self._request.cluster, node, problem)
+            level = logging.DEBUG if node in self._failing else logging.WARNING
+            self._failing.add(node)
+            log.log(level, "no current primary of %s from %s: %s", self._request.cluster, node, problem)
         self._problems[node] = problem
 
 
