@@ -20,7 +20,7 @@ from primacy.topology.v1 import topology_pb2
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import doubt_about, possible_successors
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.readers import lag_of
+from services.shared.topology.readers import DownPrimary, down_primary, lag_of
 
 log = logging.getLogger(__name__)
 
@@ -55,6 +55,7 @@ class ClusterFollower:
 
     Attributes:
         members: By endpoint; None = not read yet.
+        down: The primary, if the last readings show that it is down.
         doubt: Why the last probes did not show that the primary is still followed; empty = they did, or none ran.
         evaluated: Set once the first attempt to read the cluster has ended.
         used_at: Monotonic time of the last request.
@@ -65,6 +66,8 @@ class ClusterFollower:
         self._directory = directory
         self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         self.members: dict[str, topology_pb2.Instance] | None = None
+        self.down: DownPrimary | None = None
+        self._down_at = float("-inf")
         self.doubt = ""
         self.evaluated = asyncio.Event()
         self.used_at = self._began_at = monotonic_s()
@@ -91,9 +94,12 @@ class ClusterFollower:
 
     def is_fresh(self, endpoint: str, max_lag: timedelta) -> bool:
         """Return whether the data of a member is young enough. That of a stopped replica ages with the clock."""
-        lag = lag_of(self.members[endpoint]) if self.members else None
-        if lag is not None:
-            return lag <= max_lag
+        lag = lag_of(self.members[endpoint], self.down) if self.members else None
+        if lag is not None and lag <= max_lag:
+            return True
+        # After an outage of the primary, replicas need a moment to connect. Until then, their lag includes the outage.
+        if lag is not None and monotonic_s() - self._down_at > max_lag.total_seconds():
+            return False
         return monotonic_s() - self._current_at.get(endpoint, float("-inf")) <= max_lag.total_seconds()
 
     async def run(self) -> None:
@@ -131,8 +137,12 @@ class ClusterFollower:
             self._directory.notify_change()
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
         snapshot_time, now = response.snapshot.snapshot_time.ToDatetime(UTC), monotonic_s()
+        primary = self.members.get(self._primary.endpoint)
+        self.down = None if primary is None else down_primary(primary, self.members.values())
+        if self.down is not None:
+            self._down_at = now
         for endpoint, member in self.members.items():
-            lag = timedelta() if endpoint == self._primary.endpoint else lag_of(member)
+            lag = timedelta() if endpoint == self._primary.endpoint else lag_of(member, self.down)
             if lag is not None:
                 age = snapshot_time - member.reading.last_seen_time.ToDatetime(UTC) + lag
                 self._current_at[endpoint] = now - age.total_seconds()

@@ -93,7 +93,7 @@ class Routing:
             return _verdict(False, f"the discovery service of this node has not reported {name} yet")
         if instance not in cluster.members:
             return _verdict(False, f"{instance} is not a replica of {name}")
-        problem = problem_of(cluster.members[instance], max_lag)
+        problem = problem_of(cluster.members[instance], max_lag, cluster.down)
         return _verdict(not problem, f"{instance} {problem or 'replicates'}")
 
     async def stream(
@@ -185,13 +185,14 @@ class Routing:
     ) -> dict[str, str]:
         """Return the servers whose data may be read; `!` marks those that keep their connections, but get no more."""
         replicas = {name: member for name, member in (cluster.members or {}).items() if name != primary.endpoint}
-        fit = [name for name, replica in replicas.items() if not problem_of(replica, max_lag)]
+        fit = [name for name, replica in replicas.items() if not problem_of(replica, max_lag, cluster.down)]
         chosen = [name for name in fit if site and replicas[name].data_center == site]
         chosen = chosen or [name for name in fit if name not in distant]
         fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
         if cluster.standing(primary) in _READABLE:
             fresh.append(primary.endpoint)
-            if not chosen and self._directory.policy_of(primary).read_from_primary:
+            is_down = cluster.down is not None and plain(cluster.down.endpoint) == primary.endpoint
+            if not chosen and not is_down and self._directory.policy_of(primary).read_from_primary:
                 chosen = [primary.endpoint]
         return {name: "" if name in chosen else "!" for name in fresh}
 

@@ -5,20 +5,25 @@ The switchover is requested as `orchestrator-client` does it. A stand-in for Pro
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import time
+from datetime import timedelta
 from pathlib import Path
 
+import pymysql
 import pytest
 
-from lab import Lab, LabInstance
+from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.behind_haproxy import Routed, behind_haproxy
+from lab.haproxy import RoutedWriter
+from lab.nodes.behind_haproxy import Routed, behind_haproxy, haproxy_of
 from lab.nodes.suite import Suite
 from services.shared.registry.policy import Policy
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.readers import DEFAULT_MAX_LAG
 from tests.support.http import fetch
 from tests.support.proxysql_stand_in import proxysql_stand_in
 
@@ -84,3 +89,34 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
                 writer = [(10, first.host, third, "ONLINE")]
                 await eventually(lambda: proxysql.listed("runtime_mysql_servers") == writer, within=20)
                 assert [(10, second.host, second.port, "OFFLINE_HARD")] in proxysql.history
+
+
+@pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
+async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=flavor)
+    replica, account = fleet["r1"], fleet.credentials.app
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe") as suite:
+
+        async def is_silent_for_long() -> bool:
+            (channel,) = (await suite.node(1).instances())[replica.endpoint].channels
+            return channel.heartbeat_age.ToTimedelta() > DEFAULT_MAX_LAG + timedelta(seconds=6)
+
+        await suite.settled(fleet)
+        async with haproxy_of(suite, fleet) as (proxy, cluster, port):
+            readers = f"{cluster}_replicas"
+            await eventually(lambda: proxy.servers_up(readers) == [replica.endpoint], within=30, retry_on=OSError)
+            session = await asyncio.to_thread(
+                lambda: pymysql.connect(
+                    host=replica.host, port=port + 1, user=account.user, password=account.password, ssl=replica.tls
+                )
+            )
+            with session:
+                with RoutedWriter(fleet.primary.endpoint, account, fleet.primary.tls) as writer:
+                    await eventually(lambda: len(writer.acknowledged) > 20, within=30)
+                    fleet.primary.kill()
+                await eventually(is_silent_for_long, within=60)
+                assert proxy.servers_up(readers) == [replica.endpoint]
+                await asyncio.to_thread(session.query, "SELECT COUNT(*) FROM app.writes")
+
+            replica.kill()
+            await eventually(lambda: not proxy.servers_up(readers), within=60, message=lambda: proxy.log)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -24,7 +24,7 @@ from services.gateway.__main__ import serving
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
-from services.shared.topology.readers import problem_of
+from services.shared.topology.readers import down_primary, problem_of
 from tests.support.http import fetch
 
 
@@ -206,3 +206,55 @@ def replica(**channel: Any) -> topology_pb2.Instance:
 )
 def test_replicas_that_applications_may_read_from(found: topology_pb2.Instance, fit: bool) -> None:
     assert (problem_of(found, timedelta(seconds=10)) == "") is fit
+
+
+CRASH_TIME = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def orphan(**channel: Any) -> topology_pb2.Instance:
+    """Return a replica an hour after the crash of its primary."""
+    facts = {
+        "source": "db1:3306",
+        "io_state": topology_pb2.THREAD_STATE_CONNECTING,
+        "last_heartbeat_time": CRASH_TIME,
+        "heartbeat_age": timedelta(hours=1),
+        "gtid_positioning": True,
+        "received_gtid_set": "0-1-7",
+    }
+    instance = replica(**facts | channel)
+    instance.flavor, instance.executed_gtid_set = topology_pb2.FLAVOR_MARIADB, "0-1-7"
+    return instance
+
+
+def failing_primary(
+    kind: topology_pb2.FailureKind.ValueType = topology_pb2.FAILURE_KIND_TIMEOUT,
+) -> topology_pb2.Instance:
+    instance = topology_pb2.Instance(endpoint="db1:3306", reading=topology_pb2.Reading(failure_kind=kind))
+    instance.reading.last_seen_time.FromDatetime(CRASH_TIME)
+    return instance
+
+
+@pytest.mark.parametrize(
+    ("member", "fit"),
+    [
+        pytest.param(orphan(), True, id="applied-all"),
+        pytest.param(orphan(io_state=topology_pb2.THREAD_STATE_OFF, io_errno=2003), True, id="attempts-used-up"),
+        pytest.param(
+            orphan(last_heartbeat_time=CRASH_TIME - timedelta(seconds=25), heartbeat_period=timedelta(seconds=30)),
+            True,
+            id="idle-between-heartbeats",
+        ),
+        pytest.param(orphan(received_gtid_set="0-1-8"), False, id="backlog"),
+        pytest.param(orphan(last_heartbeat_time=CRASH_TIME - timedelta(minutes=1)), False, id="disconnected-earlier"),
+        pytest.param(orphan(last_heartbeat_time=None), False, id="never-connected"),
+        pytest.param(orphan(io_state=topology_pb2.THREAD_STATE_OFF), False, id="stopped-by-hand"),
+        pytest.param(orphan(source="db2:3306"), False, id="other-source"),
+    ],
+)
+def test_replicas_that_serve_reads_while_the_primary_is_down(member: topology_pb2.Instance, fit: bool) -> None:
+    assert (problem_of(member, timedelta(seconds=10), down_primary(failing_primary(), [member])) == "") is fit
+
+
+def test_primary_that_returns_an_error_or_has_a_connected_replica_is_not_down() -> None:
+    assert down_primary(failing_primary(topology_pb2.FAILURE_KIND_SATURATED), [orphan()]) is None
+    assert down_primary(failing_primary(), [orphan(), orphan(io_state=topology_pb2.THREAD_STATE_ON)]) is None
