@@ -44,7 +44,7 @@ from services.shared.mysql.results import (
     TooManyRows,
     sparing,
 )
-from services.shared.mysql.tcp import ADDRESSES, open_socket
+from services.shared.mysql.tcp import ADDRESSES
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -230,8 +230,7 @@ class MysqlConnection:
     def _log_in(self, password: str) -> None:
         limit = self._settings.connect_timeout.total_seconds()
         try:
-            addresses = ADDRESSES.resolve(self.key, limit, self._settings.max_address_age.total_seconds())
-            self._socket = open_socket(addresses, limit)
+            self._socket = ADDRESSES.connect(self.key, limit, self._settings.max_address_age.total_seconds())
         except OSError as error:
             raise os_error(error, str(self.key)) from None
         with suppress(OSError):

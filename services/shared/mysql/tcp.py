@@ -20,6 +20,9 @@ Addresses = Sequence[tuple[socket.AddressFamily, Any]]
 _SLOW_LOOKUP_S: Final = 0.05
 _NEXT_ATTEMPT_S: Final = 0.35
 """The kernel repeats a lost SYN only after a second, so a short outage would seem that much longer."""
+ACCEPTED_ATTEMPTS: Final = 10
+"""How many connections the last address of a deleted name may accept. A dying server still accepts a few, and a live
+one blocks this host after `max_connect_errors` (100) without a login."""
 
 
 def _look_up(key: InstanceKey, flags: int = 0) -> Addresses:
@@ -35,6 +38,34 @@ class AddressCache:
         self._lock = threading.Lock()
         self._pending: dict[InstanceKey, Future[Addresses]] = {}
         self._last: dict[InstanceKey, tuple[Addresses, float]] = {}
+        self._deleted: dict[InstanceKey, tuple[Addresses, float, int]] = {}
+
+    def connect(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> socket.socket:
+        """Return a connection to a server, or raise `OSError`; see `resolve`.
+
+        A name may be deleted because its server has died. A refusal at its last address shows that at once, and spares
+        a failover the failure timeout. A connection there is never used, because it may be to another server.
+        """
+        try:
+            addresses = self.resolve(key, timeout_s, max_age_s)
+        except socket.gaierror:
+            self._raise_if_refused(key, min(timeout_s, _NEXT_ATTEMPT_S), max_age_s)
+            raise
+        return open_socket(addresses, timeout_s)
+
+    def _raise_if_refused(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> None:
+        addresses, resolved_s, attempts_left = self._deleted.get(key, ((), 0.0, 0))
+        if not attempts_left or time.monotonic() - resolved_s > max_age_s:
+            return
+        try:
+            with suppress(ConnectionResetError):
+                open_socket(addresses, timeout_s).close()
+            attempts_left -= 1
+        except ConnectionRefusedError:
+            raise
+        except OSError:
+            attempts_left = 0  # The address has vanished with the name, so further attempts would only wait.
+        self._deleted[key] = addresses, resolved_s, attempts_left
 
     def resolve(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> Addresses:
         """Return the addresses of a server, or raise `OSError`.
@@ -64,12 +95,13 @@ class AddressCache:
             addresses = self._look_up(key)
         except OSError as error:
             with self._lock:
-                if error.errno != socket.EAI_AGAIN:  # The address of a deleted name may be given to another server.
-                    self._last.pop(key, None)
+                if error.errno != socket.EAI_AGAIN and key in self._last:
+                    self._deleted[key] = *self._last.pop(key), ACCEPTED_ATTEMPTS
                 self._pending.pop(key).set_exception(error)
         else:
             with self._lock:
                 self._last[key] = addresses, time.monotonic()
+                self._deleted.pop(key, None)
                 self._pending.pop(key).set_result(addresses)
 
 

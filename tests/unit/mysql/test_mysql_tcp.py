@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from services.shared.mysql.tcp import AddressCache, Addresses, open_socket
+from services.shared.mysql.tcp import ACCEPTED_ATTEMPTS, AddressCache, Addresses, open_socket
 from services.shared.topology.key import InstanceKey
 
 KEY = InstanceKey("db1.example.net", 3306)
@@ -30,6 +30,36 @@ def test_last_address_is_used_while_the_resolver_hangs_until_the_name_is_deleted
     for max_age_s in (0, 60):
         with pytest.raises(socket.gaierror):
             cache.resolve(KEY, 30, max_age_s)
+
+
+@pytest.mark.parametrize(
+    ("accepted_count", "error"),
+    [
+        pytest.param(0, ConnectionRefusedError, id="dead"),
+        pytest.param(2, ConnectionRefusedError, id="dying"),
+        pytest.param(ACCEPTED_ATTEMPTS, socket.gaierror, id="alive-for-long"),
+    ],
+)
+def test_last_address_of_a_deleted_name_can_show_a_refusal_but_gives_no_connection(
+    accepted_count: int, error: type[OSError]
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        records = [(socket.AF_INET, server.getsockname())]
+
+        def look_up(_: InstanceKey) -> Addresses:
+            if records:
+                return [records.pop()]
+            raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+        cache = AddressCache(look_up)
+        cache.resolve(KEY, 30, max_age_s=0)
+        with pytest.raises(socket.gaierror):
+            cache.connect(KEY, 30, max_age_s=0)
+        for _ in range(accepted_count):
+            with pytest.raises(socket.gaierror):
+                cache.connect(KEY, 30, max_age_s=600)
+    with pytest.raises(error):
+        cache.connect(KEY, 30, max_age_s=600)
 
 
 def test_connection_is_refused_only_if_every_address_refuses() -> None:
