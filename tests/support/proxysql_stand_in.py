@@ -1,6 +1,8 @@
 """A stand-in for the admin interface of ProxySQL: its tables in SQLite, as in ProxySQL, behind MySQL's protocol.
 
-Neither Debian nor conda-forge has a package of ProxySQL.
+Neither Debian nor conda-forge has a package of ProxySQL. The tables behave as observed on ProxySQL 2.7.2 without
+sessions of applications. Unlike that, it has no monitor and no statistics, accepts every login, runs all statements of
+a call, and allows writes to the runtime tables.
 """
 
 from __future__ import annotations
@@ -28,6 +30,12 @@ _COLUMNS = """
     max_latency_ms INT UNSIGNED CHECK (max_latency_ms >= 0) NOT NULL DEFAULT 0,
     comment VARCHAR NOT NULL DEFAULT '',
     PRIMARY KEY (hostgroup_id, hostname, port)"""
+_REPLICATION_COLUMNS = """
+    writer_hostgroup INT NOT NULL PRIMARY KEY,
+    reader_hostgroup INT NOT NULL UNIQUE CHECK (reader_hostgroup <> writer_hostgroup),
+    check_type VARCHAR NOT NULL DEFAULT 'read_only',
+    comment VARCHAR NOT NULL DEFAULT ''"""
+_IGNORED = ("SET NAMES ", "SET AUTOCOMMIT", "BEGIN", "COMMIT", "ROLLBACK")
 
 
 @dataclass
@@ -49,10 +57,11 @@ class ProxysqlStandIn:
     _lock: threading.RLock = field(default_factory=threading.RLock)
 
     def __post_init__(self) -> None:
-        for table in ("mysql_servers", "runtime_mysql_servers", "disk_mysql_servers"):
+        self._tables.execute("ATTACH ':memory:' AS disk")
+        for table in ("mysql_servers", "runtime_mysql_servers", "disk.mysql_servers"):
             self._tables.execute(f"CREATE TABLE {table} ({_COLUMNS})")
         for table in ("mysql_replication_hostgroups", "runtime_mysql_replication_hostgroups"):
-            self._tables.execute(f"CREATE TABLE {table} (writer_hostgroup INT PRIMARY KEY, reader_hostgroup INT)")
+            self._tables.execute(f"CREATE TABLE {table} ({_REPLICATION_COLUMNS})")
 
     def answer(self, statement: str) -> Answer:
         """Execute a statement of the admin interface."""
@@ -62,20 +71,23 @@ class ProxysqlStandIn:
             match statement.upper():
                 case "LOAD MYSQL SERVERS TO RUNTIME":
                     self._copy("runtime_mysql_servers")
+                    self._tables.execute("UPDATE runtime_mysql_servers SET status = UPPER(status)")
+                    self._tables.execute("DELETE FROM runtime_mysql_servers WHERE status = 'OFFLINE_HARD'")
                     self._copy("runtime_mysql_replication_hostgroups", "mysql_replication_hostgroups")
                     self.history.append(self.listed("runtime_mysql_servers"))
                     return None
-                case text if text.startswith("SET NAMES "):  # Clients send this at the start; ProxySQL ignores it.
+                case text if text.startswith(_IGNORED):
                     return None
                 case "SAVE MYSQL SERVERS TO DISK":
-                    self._copy("disk_mysql_servers")
+                    self._copy("disk.mysql_servers")
                     return None
             try:
                 cursor = self._tables.execute(statement)
             except sqlite3.Error as error:
                 return 1045, f"ProxySQL Admin Error: {error}"
             names = [column[0] for column in cursor.description or ()]
-            return [dict(zip(names, row, strict=True)) for row in cursor] if names else None
+            rows = ([None if value is None else str(value) for value in row] for row in cursor)
+            return [dict(zip(names, row, strict=True)) for row in rows] if names else None
 
     def listed(self, table: str) -> list[tuple[int, str, int, str]]:
         """Return hostgroup, host, port and state of each server in a table."""

@@ -88,7 +88,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
 
                 writer = [(10, first.host, third, "ONLINE")]
                 await eventually(lambda: proxysql.listed("runtime_mysql_servers") == writer, within=20)
-                assert [(10, second.host, second.port, "OFFLINE_HARD")] in proxysql.history
+                assert [] in proxysql.history, "the failed writer is taken out before its successor is known"
 
 
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])

@@ -59,5 +59,5 @@ async def test_hostgroups_follow_the_directory_and_a_monitored_one_is_reported(l
             online = {port for rows in proxysql.history[changes:] for _, _, port, status in rows if status == "ONLINE"}
             assert former.port not in online
 
-            proxysql.answer(f"INSERT INTO mysql_replication_hostgroups VALUES ({WRITER}, {READER})")
+            proxysql.answer(f"INSERT INTO mysql_replication_hostgroups VALUES ({WRITER}, {READER}, 'read_only', '')")
             await eventually(is_reported, within=40, message=suite.logs)

@@ -70,15 +70,16 @@ async def test_writer_follows_a_failover_on_each_server_and_drift_is_repaired() 
         wanted = Wanted(wanted_writer(10, DB1, failed=True))
         async with publishing(wanted, (first, second)) as publisher:
             publisher.notice()
-            await eventually(lambda: (10, "db1", 3306, "OFFLINE_HARD") in first.history[-1], within=10)
+            await eventually(lambda: first.history[-1] == [(20, "db2", 3306, "ONLINE")], within=10)
+            assert (10, "db1", 3306, "OFFLINE_HARD") in first.listed("mysql_servers")
 
             wanted.hostgroups = (wanted_writer(10, DB2),)
             publisher.notice()
             after = [(10, "db2", 3306, "ONLINE"), (20, "db2", 3306, "ONLINE")]
             await eventually(lambda: first.history[-1] == after, within=10)
-            await eventually(lambda: first.listed("disk_mysql_servers") == after, within=10)
+            await eventually(lambda: first.listed("disk.mysql_servers") == after, within=10)
             assert first.answer("SELECT max_connections FROM mysql_servers WHERE hostgroup_id = 10") == [
-                {"max_connections": 77}
+                {"max_connections": "77"}
             ]
 
             second.broken = False
@@ -167,22 +168,24 @@ def test_readers_keep_their_columns_and_the_primary_serves_while_there_is_none()
         proxy.answer("INSERT INTO mysql_servers (hostgroup_id, hostname) VALUES (20, 'forgotten')")
         assert correct() == {"db1": "ONLINE", "db2": "OFFLINE_SOFT"}
         assert correct(DB2) == {"db1": "OFFLINE_SOFT", "db2": "ONLINE"}
-        assert correct(DB2, failed=True) == {"db1": "OFFLINE_HARD", "db2": "ONLINE"}
+        assert correct(DB2, failed=True) == {"db2": "ONLINE"}
         columns = proxy.answer("SELECT weight, use_ssl FROM mysql_servers WHERE hostname = 'db2'")
-        assert columns == [{"weight": 7, "use_ssl": 1}]
+        assert columns == [{"weight": "7", "use_ssl": "1"}]
 
 
 @pytest.mark.parametrize("row", ["10, 99", "99, 10"], ids=["as writer", "as reader"])
 async def test_monitored_hostgroup_is_corrected_and_reported_until_the_remedy_is_run(row: str) -> None:
     with proxysql_stand_in() as proxy:
-        proxy.answer(f"INSERT INTO mysql_replication_hostgroups VALUES ({row}), (30, 40)")
+        proxy.answer(
+            f"INSERT INTO mysql_replication_hostgroups VALUES ({row}, 'read_only', ''), (30, 40, 'read_only', '')"
+        )
         async with publishing(Wanted(wanted_writer(10, DB1)), [proxy]) as publisher:
             remedy = await eventually(lambda: "".join(publisher.monitor_removals.values()), within=10)
             assert proxy.online(10) == {"db1:3306"}
             for statement in remedy.split("; "):
                 assert proxy.answer(statement) is None
             await eventually(lambda: not any(publisher.monitor_removals.values()), within=10)
-        assert proxy.answer("SELECT writer_hostgroup FROM mysql_replication_hostgroups") == [{"writer_hostgroup": 30}]
+        assert proxy.answer("SELECT writer_hostgroup FROM mysql_replication_hostgroups") == [{"writer_hostgroup": "30"}]
 
 
 @pytest.mark.parametrize("texts", [["shop=10/10"], ["shop=10/20", "blog=20"], ["shop=10/"], ["=10"]], ids=str)
