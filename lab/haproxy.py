@@ -87,7 +87,7 @@ class HaProxy:
         return (self._run.path / "output.log").read_text(encoding="utf-8", errors="replace")
 
     def servers_up(self, backend: str) -> list[str]:
-        """Return the names of the servers of a backend that are enabled."""
+        """Return the names of the servers of a backend that are enabled, without the one that leads back to HAProxy."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(self._socket))
             connection.sendall(b"show stat\n")
@@ -96,7 +96,9 @@ class HaProxy:
                 return [
                     row["svname"]
                     for row in rows
-                    if row["# pxname"] == backend and row["svname"] != "BACKEND" and row["status"] == "no check"
+                    if row["# pxname"] == backend
+                    and row["svname"] not in ("BACKEND", "hold")
+                    and row["status"] == "no check"
                 ]
 
 

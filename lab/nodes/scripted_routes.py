@@ -26,6 +26,7 @@ class RoutingNode(ScriptedNode):
 
     Attributes:
         unreachable: Servers that this node cannot probe.
+        read_only: Servers that it finds read-only.
         leader_lost_at: Monotonic time since which it has had no leader; None = it has one.
     """
 
@@ -33,6 +34,7 @@ class RoutingNode(ScriptedNode):
         super().__init__(())
         self.ports = list(ports)
         self.unreachable: set[int] = set()
+        self.read_only: set[int] = set()
         self.leader_lost_at: float | None = None
         self._host, self._primary, self._epoch = host, ports[0], 1
         self._writes_closed = False
@@ -82,7 +84,7 @@ class RoutingNode(ScriptedNode):
         snapshot = pb.TopologySnapshot()
         snapshot.snapshot_time.GetCurrentTime()
         for port in self.ports:
-            member = snapshot.instances.add(endpoint=f"{self._host}:{port}")
+            member = snapshot.instances.add(endpoint=f"{self._host}:{port}", read_only=port in self.read_only)
             if port not in self.unreachable:
                 member.reading.CopyFrom(pb.Reading(last_check_valid=True, last_seen_time=snapshot.snapshot_time))
             if port != self._primary:

@@ -88,9 +88,12 @@ class ClusterFollower:
         if primary.writes_closed:  # Without a leader, this node may have missed the opening.
             return Standing.CLOSED if has_leader else Standing.DOUBTFUL
         if has_leader:
-            return Standing.DRAINING if self._directory.drain_left_s(primary) else Standing.CURRENT
+            return Standing.DRAINING if self._directory.is_draining(primary) else Standing.CURRENT
         is_followed = is_probed and now < self._followed_at + self._tolerated_s()
-        return Standing.FOLLOWED if is_followed else Standing.UNVERIFIED
+        # Replicas also follow a primary that a switchover has made read-only, and this standing ends a drain.
+        member = (self.members or {}).get(primary.endpoint)
+        is_read_only = member is not None and member.read_only
+        return Standing.FOLLOWED if is_followed and not is_read_only else Standing.UNVERIFIED
 
     def is_fresh(self, endpoint: str, max_lag: timedelta) -> bool:
         """Return whether the data of a member is young enough. That of a stopped replica ages with the clock."""

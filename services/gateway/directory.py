@@ -118,10 +118,14 @@ class DirectoryFollower:
             self._effective[primary] = policy
         return self._effective[primary]
 
-    def drain_left_s(self, primary: PublishedPrimary) -> float:
-        """Return for how long new connections to a primary should still wait; 0 = they should not."""
+    def is_draining(self, primary: PublishedPrimary) -> bool:
+        """Return whether a drain has no end in the log yet. The primary may be read-only, also after the deadline."""
         entry = self._by_id.get(primary.cluster_id)
-        if entry is None or not entry.HasField("drain"):
+        return entry is not None and entry.HasField("drain")
+
+    def drain_left_s(self, primary: PublishedPrimary) -> float:
+        """Return the time until the deadline of a drain; 0 = it has passed, or there is no drain."""
+        if not self.is_draining(primary):
             return 0
         return max(0, self._drain_ends[primary.cluster_id][1] - monotonic_s())
 

@@ -148,7 +148,6 @@ class Routing:
                     # A report from across a cut must expire before the local gateway withdraws the primary.
                     valid_s = self._directory.failure_timeout_s(primary) / 2
                     interval_s = min(interval_s, valid_s / 3)
-                    valid_s = round(min(valid_s, self._directory.drain_left_s(primary) or valid_s), 3)
                     lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(name, primary, max_lag, site)} ;\n")
             questions = self.routers.questions_for(router, names)
             lines += (
@@ -170,7 +169,7 @@ class Routing:
         # Every member is resolved, so that the address is known when it is promoted.
         servers = {name: self._server(name) for name in (primary.endpoint, *members)}
         standing: str = cluster.standing(primary)
-        if standing is Standing.DRAINING:  # A router ends the drain by itself if no gateway does.
+        if standing is Standing.DRAINING:
             standing += f"={self._directory.drain_left_s(primary):.3f}"
         fields = [primary.cluster_id, str(primary.epoch), standing, servers[primary.endpoint]]
         marks = self._readers(primary, cluster, max_lag, site, self._directory.distant_replicas(cluster_name, primary))

@@ -144,8 +144,8 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
         record = self._app.loop.machine.clusters.get(primary.cluster_id)
         message.subclusters.extend(convert.subclusters_to_proto(record))
         message.writes_closed = record.closure is not None
-        if (drain := self._drain_of(primary)) and (remaining_ms := drain.remaining_ms(wall_clock_ms())):
-            message.drain.CopyFrom(convert.drain_to_proto(drain, remaining_ms))
+        if drain := self._drain_of(primary):
+            message.drain.CopyFrom(convert.drain_to_proto(drain, drain.remaining_ms(wall_clock_ms())))
         return message
 
     def _drain_of(self, primary: PublishedPrimary) -> Drain | None:

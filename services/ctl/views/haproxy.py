@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 from importlib import resources
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -19,6 +20,8 @@ PROCESS_PATH: Final = "/process"
 USER: Final = "haproxy"
 """The user and the group that HAProxy's packages create."""
 STATE_FILE: Final = Path("/var/lib/haproxy/primacy.routes")
+_FIRST_HOLD_ADDRESS: Final = IPv4Address("127.0.2.1")
+"""Each cluster listens at its own address on loopback with the port of the relay, so it needs no further port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,8 @@ def configuration(
         servers = "\n".join(f"    server {_server(*instance)}" for instance in cluster.instances)
         writes, reads = listeners(listen, number)
         names.append(f"{name}={path}")
-        sections.append(_CLUSTER.format(name=name, path=path, servers=servers, writes=writes, reads=reads))
+        hold = f"{_FIRST_HOLD_ADDRESS + number}:{gateways.relay_port}"
+        sections.append(_CLUSTER.format(name=name, path=path, servers=servers, writes=writes, reads=reads, hold=hold))
     general = _GENERAL.format(
         heading=HEADING,
         user=f"\n    user {shlex.quote(user)}\n    group {shlex.quote(user)}" if user else "",
@@ -167,19 +171,26 @@ listen primacy_gateways
 _CLUSTER: Final = """\
 frontend {name}
     bind {writes}
+    bind {hold} name hold
     log global
     option tcplog
     tcp-request inspect-delay 20s
+    tcp-request content lua.primacy_suspect_primary {path} if {{ so_name -m str hold }}
     tcp-request content lua.primacy_await_primary {path}
+    tcp-request content reject if {{ var(txn.primacy_held) -m bool }}
     default_backend {name}_primary
 
 backend {name}_primary
-    # HAProxy would wait a second before it tries a dead primary again, and hold up the application meanwhile.
-    retries 0
+    # A connection that does not reach the primary goes to the last server, which leads back to the frontend.
+    # It waits there for the failover: applications connect again before any node can report the crash.
+    balance first
+    retries 1
+    option redispatch 1
     # The script enables servers. It uses the spare ones for instances that are added later.
     default-server disabled
 {servers}
     server-template spare 2 192.0.2.1:3306
+    server hold {hold}
 
 frontend {name}_read
     bind {reads}

@@ -3,6 +3,10 @@
 -- One task per gateway reads its stream of routes (docs/reference/http.md, "The stream of routes"). Servers change only when a
 -- report arrives, so they keep their state while no gateway responds.
 -- A gateway may also ask whether HAProxy can connect to a server, before and after its promotion.
+--
+-- New connections for writes are held during a drain, during a failover, and while the primary accepts none. Time alone
+-- never releases them, because the server may be read-only: they are closed instead, which fails their login.
+--
 -- There are no locks: HAProxy runs one task at a time, and `tune.lua.forced-yield` lets each finish its line.
 
 local RELAY_PORT = assert(tonumber(os.getenv("PRIMACY_RELAY_PORT")), "generate haproxy.cfg with `primacy router haproxy`")
@@ -13,17 +17,19 @@ local START_S = 2 -- The saved routes may be old, so the gateways get this long 
 local SILENCE_S = 4 -- A gateway sends a line every second.
 local RETRY_MS = 500
 local HOLD_MS = 3 -- Interval at which a held connection is checked.
+local LONGEST_HOLD_S = 10 -- From the first held connection, so that a long outage does not use up those for reads.
+local RECONNECT_MS = 200 -- Between attempts to reach a primary that has not accepted a connection.
 local CHECKS_PER_S = 8000 -- Of all held connections together. 800 of them took a core at the interval above.
 local LOGIN_S = 1.2 -- For each step of a login. A little more than `timeout connect`.
 local SHARED_S = 0.2
 
 -- Within an epoch, the report with the highest rank decides.
 local STANDINGS = {
-    replaced = { rank = 8, has_leader = true },
+    replaced = { rank = 8, has_leader = true, failing_over = true },
     closed = { rank = 7, has_leader = true },
     draining = { rank = 6, has_leader = true, writable = true },
     current = { rank = 5, has_leader = true, writable = true },
-    abandoned = { rank = 4 },
+    abandoned = { rank = 4, failing_over = true },
     followed = { rank = 3, writable = true },
     doubtful = { rank = 2 },
     unverified = { rank = 1, writable = true },
@@ -100,6 +106,12 @@ local function enable_only(backend, list)
             core.Warning("primacy: no address or no spare server for " .. endpoint .. "; generate haproxy.cfg again")
         end
     end
+    local hold = backend.servers.hold
+    if hold and next(backend.enabled) then
+        hold:set_ready()
+    elseif hold then
+        hold:set_maint() -- Its sessions end with those on the primary, to which they lead.
+    end
 end
 
 local function apply(cluster)
@@ -154,12 +166,40 @@ local function decide(cluster)
         if route and route.primary:match("^.*=") == best.primary then
             best.primary = route.primary
         end
-        -- On a busy node, contact with the leader lapses. That is no evidence that the drain has ended.
-        if route and route.id == best.id and route.epoch == best.epoch and not STANDINGS[best.standing].has_leader then
-            best.drain_end = route.drain_end
+        if route and (route.id ~= best.id or route.epoch ~= best.epoch) then
+            cluster.drain, cluster.suspect, cluster.hold_end = nil, nil, nil
         end
         cluster.route = best
         apply(cluster)
+    end
+end
+
+local function must_hold(cluster)
+    local route = cluster.route
+    return route and (cluster.drain or cluster.suspect == route.primary or STANDINGS[route.standing].failing_over)
+end
+
+local function note_end_of_hold(cluster)
+    if not must_hold(cluster) then
+        cluster.hold_end = nil
+    end
+end
+
+-- Begins or ends a drain, after `decide`. A busy gateway may not know of it yet, so until the deadline only one that has
+-- reported it can end it.
+local function note_drain(cluster, gateway, report)
+    local route, drain = cluster.route, cluster.drain
+    if not route or report.id ~= route.id or report.epoch ~= route.epoch then
+        return
+    elseif report.standing == "draining" then
+        cluster.drain = drain or { reported_by = {} }
+        cluster.drain.deadline, cluster.drain.reported_by[gateway] = report.drain_end, true
+    elseif drain and route.standing ~= "draining" then
+        local has_leader = STANDINGS[report.standing].has_leader
+        local is_overdue = now() > drain.deadline and (has_leader or report.standing == "followed")
+        if is_overdue or (has_leader and drain.reported_by[gateway]) then
+            cluster.drain = nil
+        end
     end
 end
 
@@ -259,12 +299,14 @@ local function read_packet(socket)
     end
 end
 
--- Returns why a server does not greet this host, if it does not.
+-- Returns why a server does not greet this host, if it does not; calls `on_connection` if it accepts the connection.
 -- The login is then completed, and denied: MySQL blocks a host after `max_connect_errors` unfinished ones.
-local function why_no_greeting(socket, address)
+local function why_no_greeting(socket, address, on_connection)
     socket:settimeout(LOGIN_S)
     if not socket:connect(address) then
         return "no connection to " .. address
+    elseif on_connection then
+        on_connection()
     end
     local greeting = read_packet(socket)
     if not greeting then
@@ -340,6 +382,8 @@ local function read_stream(socket, gateway, path)
         if cluster then
             cluster.reports[gateway] = report
             decide(cluster)
+            note_drain(cluster, gateway, report)
+            note_end_of_hold(cluster)
         else
             answer(gateway, line)
         end
@@ -446,12 +490,51 @@ core.register_action("primacy_await_route", { "tcp-req" }, function(_, name)
     return act.CONTINUE
 end, 1)
 
--- Holds a connection for writes also during a drain. The drain ends at its deadline, even if no gateway responds.
-core.register_action("primacy_await_primary", { "tcp-req" }, function(_, name)
+-- Holds new connections after one has not reached the primary, until that accepts connections or is replaced.
+-- This needs no gateway: the cause may be one lost packet, or a fault that no node sees.
+core.register_action("primacy_suspect_primary", { "tcp-req" }, function(_, name)
     local cluster = clusters[name]
-    if (starting and not cluster.primary.list) or (cluster.route and now() < cluster.route.drain_end) then
-        cluster.held_at = now()
-        return hold()
+    local _, server = next(cluster.primary.enabled)
+    if not server or cluster.suspect == cluster.route.primary then
+        return act.CONTINUE
+    end
+    local suspect, address = cluster.route.primary, server:get_addr()
+    local function end_suspicion()
+        if cluster.suspect == suspect then
+            cluster.suspect = nil
+            note_end_of_hold(cluster)
+        end
+    end
+    cluster.suspect = suspect
+    core.register_task(function()
+        local is_reached = false
+        while not is_reached and cluster.route.primary == suspect and not is_finished() do
+            with_socket(why_no_greeting, address, function()
+                is_reached = true
+                end_suspicion()
+            end)
+            core.msleep(RECONNECT_MS)
+        end
+        if not is_reached then
+            end_suspicion()
+        end
+    end)
+    return act.CONTINUE
+end, 1)
+
+-- Holds a connection for writes. The next rule rejects it if it is still marked, also at the end of `inspect-delay`.
+core.register_action("primacy_await_primary", { "tcp-req" }, function(txn, name)
+    local cluster = clusters[name]
+    local is_held = must_hold(cluster) or (starting and not cluster.primary.list)
+    txn:set_var("txn.primacy_held", is_held and 1 or 0)
+    if is_held then
+        cluster.hold_end = cluster.hold_end or now() + LONGEST_HOLD_S
+        if now() < math.max(cluster.hold_end, cluster.drain and cluster.drain.deadline or 0) then
+            cluster.held_at = now()
+            return hold()
+        end
+    else
+        cluster.hold_end = nil
     end
     return act.CONTINUE
 end, 1)

@@ -475,6 +475,26 @@ async def test_follower_streams_the_directory(group: Group) -> None:
         stream.cancel()
 
 
+async def test_drain_is_reported_after_its_deadline(group: Group) -> None:
+    cluster_id = new_id()
+    async with held_lease(group) as (leader, token):
+        await leader.state.PublishPrimary(publication(token, cluster_id, "db1"), timeout=5)
+        record = await register(leader, token, cluster_id=cluster_id)
+        intent = step(record.recovery_id, token, 1, journal_pb2.StepRecord.PHASE_INTENT)
+        intent.drain.FromMilliseconds(1)
+        await leader.journal.RecordStep(intent, timeout=5)
+
+        async def is_overdue() -> bool:
+            request = primary_pb2.GetPrimaryRequest(cluster=cluster_id)
+            primary = (await leader.primary_service.GetPrimary(request, timeout=5)).primary
+            return primary.HasField("drain") and not primary.drain.remaining.ToMilliseconds()
+
+        await eventually(is_overdue, within=10)
+        closing = journal_pb2.CloseRecoveryRequest(recovery_id=record.recovery_id, fencing_token=token, data=b"ended")
+        await leader.journal.CloseRecovery(closing, timeout=5)
+        assert not await is_overdue()
+
+
 async def test_primary_is_told_under_the_name_that_its_cluster_was_given(group: Group) -> None:
     cluster_id, name = new_id(), f"named-{new_id()}"
     async with held_lease(group) as (leader, token):

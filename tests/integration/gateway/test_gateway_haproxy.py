@@ -85,9 +85,13 @@ class _Application:
 
 @dataclass
 class _Site:
-    """An HAProxy whose configuration lists the first two of three servers. Closing a `running` stops that node."""
+    """An HAProxy whose configuration lists the first two of three servers.
+
+    Closing a `listening` stops that server, and closing a `running` that node.
+    """
 
     servers: tuple[int, ...]
+    listening: list[AsyncExitStack]
     nodes: list[RoutingNode]
     running: list[AsyncExitStack]
     gateways: list[int]
@@ -106,8 +110,9 @@ async def _site(host: str = HOST, source: PackageSource = SOURCE) -> AsyncIterat
     for node in nodes:
         node.progress_s = 0.1  # A gateway has no leader after 1.2 s of silence, which a late turn must not cause.
     async with AsyncExitStack() as stack:
-        for port in servers:
-            await stack.enter_async_context(_server(port))
+        listening = [await stack.enter_async_context(AsyncExitStack()) for _ in servers]
+        for listener, port in zip(listening, servers, strict=True):
+            await listener.enter_async_context(_server(port))
         running = [await stack.enter_async_context(AsyncExitStack()) for _ in nodes]
         ports = [await run.enter_async_context(node.behind_gateway()) for run, node in zip(running, nodes, strict=True)]
         # Sockets need short paths.
@@ -121,7 +126,7 @@ async def _site(host: str = HOST, source: PackageSource = SOURCE) -> AsyncIterat
         stack.push_async_callback(writer.close)
         stack.push_async_callback(reader.close)
         await writer.moves_to(servers[0])
-        yield _Site(servers, nodes, running, ports, proxy, entry + 2, directory / "routes", writer, reader)
+        yield _Site(servers, listening, nodes, running, ports, proxy, entry + 2, directory / "routes", writer, reader)
 
 
 async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_another_one_or_writes_are_closed() -> None:
@@ -132,17 +137,17 @@ async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_anoth
         await site.writer.stays_on(old, 0.3)
         node.fail_over(new)
         await site.writer.moves_to(None)
-        await site.writer.stays_on(None, 0.3)
-        await eventually(lambda: f"{CLUSTER}_primary/<NOSRV>" in site.proxy.log, within=20)
+        attempt = await _held_connection(site)
         assert len(re.findall(rf"{CLUSTER}_primary/\S+:{old} is going DOWN", site.proxy.log)) == 1
         node.publish(new, 2)
-        await site.writer.moves_to(new)
+        assert await attempt == new
 
         # One gateway that reports closed writes outranks the other. Reads continue.
         site.nodes[0].publish(new, 2)
         node.publish(new, 2, writes_closed=True)
         await site.writer.moves_to(None)
         await site.writer.stays_on(None, 0.3)
+        await eventually(lambda: f"{CLUSTER}_primary/<NOSRV>" in site.proxy.log, within=20)
         await site.reader.close()
         await eventually(site.reader.reaches, within=20)
         await eventually(lambda: " c1 2 doubtful " in site.state_file.read_text(), within=20, retry_on=OSError)
@@ -165,13 +170,44 @@ async def _held_connection(site: _Site) -> asyncio.Task[int | None]:
     return held
 
 
-async def test_new_connections_wait_during_a_drain_until_a_new_primary_or_the_deadline() -> None:
+async def _crash_primary(site: _Site) -> None:
+    await site.writer.close()
+    await site.listening[0].aclose()
+
+
+@pytest.mark.parametrize("source", [OLDEST, SOURCE], ids=["2.6", "3"])
+async def test_connections_that_a_dead_primary_refuses_wait_for_its_successor(source: PackageSource) -> None:
+    async with _site(source=source) as site:
+        new = site.servers[1]
+        await _crash_primary(site)
+        crowd = await asyncio.to_thread(Crowd, site.relay_port - 2, 48, b"?\n")
+        attempt = await _held_connection(site)
+        site.nodes[0].fail_over(new)
+        await eventually(lambda: not site.proxy.servers_up(f"{CLUSTER}_primary"), within=20)
+        site.nodes[0].publish(new, 2)
+        assert len(await asyncio.to_thread(crowd.waits_ms, 20)) == 48
+        assert await attempt == new
+
+
+async def test_dead_primary_without_successor_fails_logins_and_is_used_again_without_any_node() -> None:
+    async with _site() as site:
+        for running in site.running:
+            await running.aclose()
+        await _crash_primary(site)
+        assert await (await _held_connection(site)) is None
+        await site.listening[0].enter_async_context(_server(site.servers[0]))
+        await site.writer.moves_to(site.servers[0])
+
+
+async def test_new_connections_wait_during_a_drain_until_a_rollback_or_a_new_primary() -> None:
     async with _site() as site:
         old, new, _ = site.servers
 
         for node in site.nodes:
-            node.drain(5, timedelta(seconds=4))
+            node.drain(5, timedelta())  # The switchover has outlasted its deadline.
         attempt = await _held_connection(site)
+        for node in site.nodes:
+            node.publish(old, 1)
         assert await attempt == old
 
         for node in site.nodes:
@@ -199,7 +235,7 @@ async def test_every_held_connection_is_released_although_haproxy_is_often_not_s
         assert await attempt == site.servers[1]
 
 
-async def test_connections_stay_held_when_the_gateways_fall_silent_during_a_drain() -> None:
+async def test_held_connections_fail_when_the_gateways_fall_silent_during_a_drain() -> None:
     async with _site() as site:
         for node in site.nodes:
             node.drain(5, timedelta(seconds=10))
@@ -208,7 +244,34 @@ async def test_connections_stay_held_when_the_gateways_fall_silent_during_a_drai
             await running.aclose()
 
         assert not (await asyncio.wait([attempt], timeout=_FAILURE_TIMEOUT_S * 0.75))[0]
-        assert await attempt == site.servers[0]
+        assert await attempt is None
+        assert await site.writer.reaches() is None
+
+
+async def test_gateway_that_has_missed_a_drain_does_not_end_it() -> None:
+    async with _site() as site:
+        site.nodes[0].drain(5, timedelta(seconds=15))
+        attempt = await _held_connection(site)
+        await site.running[0].aclose()
+
+        assert not (await asyncio.wait([attempt], timeout=_FAILURE_TIMEOUT_S))[0]
+        site.nodes[1].publish(site.servers[1], 2)
+        assert await attempt == site.servers[1]
+
+
+async def test_without_a_leader_a_drain_ends_only_if_the_primary_is_writable() -> None:
+    async with _site() as site:
+        for node in site.nodes:
+            node.read_only.add(site.servers[0])
+            node.drain(5, timedelta(seconds=4))
+        attempt = await _held_connection(site)
+        for node in site.nodes:
+            node.leader_lost_at = time.monotonic()
+        assert await attempt is None
+
+        for node in site.nodes:
+            node.read_only.clear()
+        await site.writer.moves_to(site.servers[0])
 
 
 async def test_readers_leave_a_replica_whose_data_has_become_too_old_for_the_primary() -> None:
