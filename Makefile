@@ -181,15 +181,15 @@ benchmarks: RUNS = 3
 benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [BEFORE=commit] [FULL=1]
 	@TMPDIR=$(SCRATCH) RUNS=$(RUNS) $(PYTHON) -m benchmarks.publish
 
-simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [FAMILY=name] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1], or COMPARE=commit
+simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [DAY=ordinary|rare] [FAMILY=name] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1], or COMPARE=commit
 ifdef COMPARE
 	@$(PYTHON) -m tests.simulation.compare --commit $(COMPARE) --seeds $(SEEDS) --from $(FROM) --jobs $(JOBS) --name "$(NAME)"
 else
-	@$(PYTHON) -m tests.simulation $(if $(FAMILY),--family $(FAMILY)) $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS) $(if $(REPORTS),--reports $(REPORTS)))
+	@$(PYTHON) -m tests.simulation $(if $(DAY),--day $(DAY)) $(if $(FAMILY),--family $(FAMILY)) $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS) $(if $(REPORTS),--reports $(REPORTS)))
 endif
 
 transcripts: setup ## Rewrite the expected output of the simulator's transcripts [NAME=part], or write one for a seed: FROM_SEED=74 NAME=name
-	@$(PYTHON) -m tests.simulation.rewrite --jobs $(JOBS) --name "$(NAME)" $(if $(FROM_SEED),--seed $(FROM_SEED))
+	@$(PYTHON) -m tests.simulation.rewrite --jobs $(JOBS) --name "$(NAME)" $(if $(FROM_SEED),--seed $(FROM_SEED)) $(if $(DAY),--day $(DAY))
 
 simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]

@@ -54,6 +54,9 @@ class Violation(enum.StrEnum):
     FALSE_OUTAGE = enum.auto()
     BROKEN_PROMISE = enum.auto()
     REFUSED_ADVICE = enum.auto()
+    FALSE_LOSS = enum.auto()
+    POLICY_LOWERED = enum.auto()
+    NEEDS_PERSON = enum.auto()
     CRASH = enum.auto()
 
 

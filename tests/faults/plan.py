@@ -136,6 +136,11 @@ class Action(enum.StrEnum):
     APPLIER_TIMEOUT = enum.auto()
     APPLIER_ERROR = enum.auto()
     RESTART_STOPPED = enum.auto()
+    PAUSE_REPLICATION = enum.auto()
+    STRAY_WRITE = enum.auto()
+    MEND_APPLIER = enum.auto()
+    SKIP_TRANSACTION = enum.auto()
+    SKIP_BY_SQL = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -228,6 +233,11 @@ ONLY_SIMULATED: Final = frozenset(
         Action.APPLIER_TIMEOUT,
         Action.APPLIER_ERROR,
         Action.RESTART_STOPPED,
+        Action.PAUSE_REPLICATION,
+        Action.STRAY_WRITE,
+        Action.MEND_APPLIER,
+        Action.SKIP_TRANSACTION,
+        Action.SKIP_BY_SQL,
         Action.STALL_LINK,
         Action.RETURN_EMPTY,
         Action.RETURN_FROM_SNAPSHOT,

@@ -119,7 +119,7 @@ class Agent:
 
     @property
     def _now_ns(self) -> int:
-        return int(self._world.now_s * 1e9)
+        return int(self._world.loop.played_s * 1e9)
 
     async def _follow(self, process: Process, endpoint: str) -> None:
         while True:

@@ -72,6 +72,7 @@ class Circumstance:
     Attributes:
         options: Further options of `primacy policy set`.
         last_pause_s: Its least value; it also covers each `hold_s`.
+        max_lost: The bound if `Policy.BOUNDED` is drawn; 0 = its own.
         rebuilds: Diverged servers are rebuilt automatically.
     """
 
@@ -92,6 +93,7 @@ class Circumstance:
     flaps: bool = True
     rebuilds: bool = True
     brake: int = 0
+    max_lost: int = 0
 
 
 _KILL: Final = Step(1, Action.KILL)
@@ -214,7 +216,7 @@ PROOFS: Final[Mapping[str, Circumstance]] = {
         (Step(1, Action.REBOOT, hold_s=6),), protections=_ASYNC, agents=Agents.ALL, sync_binlog=0
     ),
     "an asynchronous primary dies under a limit": Circumstance(
-        (_KILL,), protections=_ASYNC, policies=(Policy.LOSSLESS, Policy.BOUNDED), options="--max-lost 1"
+        (_KILL,), protections=_ASYNC, policies=(Policy.LOSSLESS, Policy.BOUNDED), max_lost=1
     ),
     "the agent dies in the rescue": Circumstance(
         (Step(1, Action.KILL_AGENT, hold_s=4, begins_at=Moment.RESCUE), Step(0.01, Action.KILL_AHEAD)),
@@ -234,7 +236,7 @@ PROOFS: Final[Mapping[str, Circumstance]] = {
         _DELAYED,
         _UNMANAGED,
         (Policy.BOUNDED,),
-        "--max-lost 2",
+        max_lost=2,
         flavor=Flavor.MARIADB,
         has_bursts=False,
     ),

@@ -80,6 +80,7 @@ class Cluster:
         given_up_by_sql: Rows that a server lacked when a person promoted it, or that it took while not published.
         passed_over: Those of them that were owed; primacy must not adopt the server while a member has them.
         touched: Members that a person has changed, and whose repair is therefore not owed.
+        edited: Rows that a person has written on a replica, or has skipped there.
         forgotten: Members that are gone, and that an operator has removed.
         replaced: Former primaries that have not been attached to a successor.
         destroyed: Rows of which a fault has destroyed every copy.
@@ -105,6 +106,7 @@ class Cluster:
     given_up_by_sql: set[int] = field(default_factory=set)
     passed_over: set[int] = field(default_factory=set)
     touched: set[Server] = field(default_factory=set)
+    edited: set[int] = field(default_factory=set)
     forgotten: set[Server] = field(default_factory=set)
     replaced: set[Server] = field(default_factory=set)
     destroyed: set[int] = field(default_factory=set)
@@ -121,6 +123,11 @@ class Cluster:
     def routed_s(self) -> float:
         return self.routed[-1].time_s if self.routed else 0.0
 
+    @property
+    def missing_rows(self) -> set[int]:
+        """The acknowledged rows that the primary lacks, for whatever reason."""
+        return self.writes.keys() - self.rightful.data.rows
+
     def promote(self, server: Server) -> None:
         """Record that primacy has published a member."""
         self.rightful, self.passed_over = server, set()
@@ -135,6 +142,13 @@ class Cluster:
         self.given_up_by_sql |= self.writes.keys() - server.data.rows
         self.owed &= server.data.rows
 
+    def start_afresh(self) -> None:
+        """Forget what has happened to the members of a repaired cluster, so that it excuses nothing later."""
+        self.touched.clear()
+        self.edited.clear()
+        for member in self.members:
+            member.has_lost_data = False
+
     def accept(self, rows: set[int]) -> None:
         self.accepted |= rows
         self.owed -= rows
@@ -145,21 +159,6 @@ class Cluster:
         imported = {entry.row for entry in replica.data.history if entry.domain != replica.domain}
         is_filtered = any(member.has_filter for member in self.members)
         return {row for row in rows - imported if not (is_filtered and is_report(row))}
-
-    def has_started_as_primary(self, replica: Server) -> bool:
-        """Return whether a replica has started writable and without a channel, and has writes that the primary lacks.
-
-        No reading distinguishes it from one that a person has promoted, also if no client has seen them committed.
-        """
-        if replica.data.channel is not None or replica in (self.rightful, *self.replaced, *self.strays):
-            return False
-        own_rows = self.own_rows(replica)
-        writes = (self.writes[row] for row in own_rows & self.writes.keys())
-        logged = (entry for entry in replica.data.history if entry.row in own_rows and entry.row not in self.writes)
-        has_unacknowledged = replica.process_id > 1 and any(
-            entry.server_uuid == replica.data.server_uuid and entry.commit_s >= replica.start_s for entry in logged
-        )
-        return has_unacknowledged or any(write.server is replica and write.is_after_restart for write in writes)
 
     def has_diverged(self, replica: Server) -> bool:
         """Return whether a member has or has received a transaction that the primary lacks, and does not import."""

@@ -16,7 +16,7 @@ from tests.simulation.model.server import Server
 from tests.simulation.model.session import Session
 from tests.simulation.model.world import World
 
-_COPY_S: Final = 2.0
+_RESTART_S: Final = 0.5
 
 
 class Witness(Protocol):
@@ -53,7 +53,7 @@ async def copy_data(
             not is_linked or (is_clone and server.is_clone_killed) or processes != (server.process_id, donor.process_id)
         )
 
-    has_failed = await world.until(is_broken, _COPY_S)
+    has_failed = await world.until(is_broken, world.copy_s)
     was_running = server.running
     server.copies.append(not has_failed)
     server.kill()
@@ -61,7 +61,7 @@ async def copy_data(
     server.data.server_uuid, server.data.persisted = old.server_uuid, old.persisted
     server.data.channel_history, server.has_lost_data = [(0.0, None)], has_failed
     if was_running:
-        await asyncio.sleep(_COPY_S / 4)
+        await asyncio.sleep(_RESTART_S)
         server.start()
         server.variables.read_only, server.variables.tx_read_only = True, binds_all
     return "the copy was interrupted" if has_failed else ""
@@ -87,9 +87,6 @@ class RebuildHook(hook_pb2_grpc.HookServiceServicer):
         self._world.operations[server.host].append(f"hook: copy of {request.event.donor}")
         donor, binds_all = InstanceKey.parse(request.event.donor), server.release.mariadb and not self._is_careless
         copying = self._world.spawn(copy_data(server, donor, self._witness, binds_all=binds_all))
-        server.has_unconfirmed_copy = True
-        problem = await asyncio.shield(copying)
-        server.has_unconfirmed_copy = False
-        if problem:
+        if problem := await asyncio.shield(copying):
             await context.abort(grpc.StatusCode.INTERNAL, problem)
         return hook_pb2.RunHookResponse()

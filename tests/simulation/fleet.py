@@ -26,7 +26,7 @@ from tests.simulation.model.server import Origin, Server, Variables
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 from tests.simulation.node import REBUILD_HOOK, SITES, Installation, Node
-from tests.simulation.scenario import Imports, Scenario
+from tests.simulation.scenario import Day, Imports, Scenario
 from tests.simulation.workstation import Workstation
 
 _OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
@@ -41,14 +41,16 @@ class Fleet:
 
     def __init__(self, scenario: Scenario) -> None:
         self.scenario = scenario
-        self.world = world = World(scenario.seed, scenario.wan_delay_s)
+        self.world = world = World(scenario.seed, scenario.wan_delay_s, scenario.copy_s)
         self.clusters: list[Cluster] = []
         self.agents: dict[Server, Agent] = {}
         self.nodes: list[Node] = []
         self.checker = Checker(world, self.clusters, self.nodes, self.agents, scenario.day)
         self._chance = random.Random(f"fleet {scenario.seed}")
-        self._rows = itertools.count(1)
+        self.rows = itertools.count(1)
         self._direct_clients: dict[Server, asyncio.Task[None]] = {}
+        self.protection = ""
+        """That of the policy of the set-up."""
         self.routed: list[tuple[Router, Application]] = []
         topologies = {"shop": scenario.layout.topology} | (
             {"mail": _OTHER_CLUSTER} if scenario.has_other_cluster else {}
@@ -83,9 +85,10 @@ class Fleet:
             await self._declare_standby(self.clusters[0])
         block_period = "--block-period 1s" if scenario.flaps else ""
         options = " ".join(filter(None, (scenario.policy.value, scenario.layout.fleet_policy, block_period)))
-        await self.workstation.insist(f"policy set fleet {options}")
+        await self._set_up(f"policy set fleet {options}")
+        self.protection = self.checker.orders.policies[-1].protection
         if scenario.brake:
-            await self.workstation.insist(f"setting set brake.recoveries {scenario.brake}")
+            await self._set_up(f"setting set brake.recoveries {scenario.brake}")
         for cluster in self.clusters:
             self._route_to(cluster)
         if scenario.has_stale_clients:
@@ -95,19 +98,24 @@ class Fleet:
             if all(self.checker.is_healthy(self.clusters[0], node) for node in self.nodes):
                 break
 
+    async def _set_up(self, line: str) -> None:
+        """Run a command, or fail the round: it would test another scenario than its own."""
+        is_done = await self.workstation.insist(line)
+        assert is_done, f"the set-up is refused: primacy {line}: {self.workstation.refusal}"
+
     async def _start_import(self, cluster: Cluster, upstream: Cluster) -> None:
         cluster.upstream, primary = upstream, cluster.rightful
         self._replicate(primary, upstream.rightful, 0, self.scenario.import_channel)
         primary.data.channel_history = [(0.0, primary.data.channel)]
         await asyncio.sleep(2)
         if self.scenario.imports is Imports.ACCEPTED:
-            await self.workstation.insist(f"cluster upstream accept {primary.key}")
+            await self._set_up(f"cluster upstream accept {primary.key}")
 
     async def _declare_standby(self, cluster: Cluster) -> None:
         standby = [server for server in cluster.members if self.world.sites[server.host] == self.scenario.standby_site]
-        await self.workstation.insist(f"cluster name set {cluster.cluster_id} {cluster.name}")
+        await self._set_up(f"cluster name set {cluster.cluster_id} {cluster.name}")
         await asyncio.sleep(2)  # All members are discovered.
-        await self.workstation.insist(f"cluster standby set {standby[0].key} --of {cluster.name} --name dr")
+        await self._set_up(f"cluster standby set {standby[0].key} --of {cluster.name} --name dr")
         cluster.subclusters = {server: "dr" if server in standby else cluster.name for server in cluster.members}
 
     def _add_cluster(self, name: str, specs: tuple[InstanceSpec, ...]) -> None:
@@ -155,6 +163,7 @@ class Fleet:
             options,
             flushes=bool(layout.sync_binlog),
             has_filter=spec.name in scenario.filtered,
+            has_strict_gtids=scenario.day is Day.ORDINARY,
             has_remote_administrator=layout.privileged_clients,
         )
         server.start()
@@ -194,7 +203,7 @@ class Fleet:
         self.world.sites[host] = site
         account = Account.PRIVILEGED if self.scenario.layout.privileged_clients else Account.APPLICATION
         until_s = START_S + self.scenario.overriding_s
-        return Application(self.world, host, account, self._rows, self.checker, router, until_s)
+        return Application(self.world, host, account, self.rows, self.checker, router, until_s)
 
     def _route_to(self, cluster: Cluster) -> None:
         site = self._chance.choice(SITES)

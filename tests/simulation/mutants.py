@@ -1,9 +1,10 @@
 """Plants faults in the product, and checks that random seeds find them: part of `make mutants`.
 
 A mutant is one replacement in the source of one function. A seed reveals it if it has a violation with the mutant that
-it does not have without. The recorded seed is tried first. For all mutants that it no longer reveals, one campaign
-finds the seeds in which they differ from the product (see `mutation.py`), and only these are replayed. A mutant that
-differs in no round lacks its circumstances; one that differs without a violation is harmless, or the checker is blind.
+it does not have without. The recorded seed is tried first, then other seeds of its circumstance. For the mutants that
+are left, one campaign finds the seeds in which they differ from the product (see `mutation.py`), and only these are
+replayed. A mutant that differs in no round lacks its circumstances; one that differs without a violation is harmless,
+or the checker is blind.
 """
 
 from __future__ import annotations
@@ -248,8 +249,16 @@ MUTANTS: Final = (*_OF_THE_JUDGE, *_OF_A_READER, *_OF_A_SECOND_READER, *_FORMER)
 SEEDS: Final = Path(__file__).with_name("mutant_seeds.json")
 """The seed that has revealed each mutant. One that is not listed is a known gap of the simulator."""
 
+_BATCH: Final = 25
+"""One turn of all families."""
+
 Play = tuple[frozenset[Violation], Mapping[str, Reach]]
 """The violations of a round without a mutant, and the mutants that would have differed in it."""
+
+
+def _scenario(seed: int, family: Family | None = None) -> Scenario:
+    """Return the rare round of a seed with every check, so that a repair counts which only the mutant leaves undone."""
+    return draw(seed, family, Day.SCRIPTED)
 
 
 @cache
@@ -259,12 +268,12 @@ def _watch() -> Watch:
 
 def _play_watched(seed: int) -> Play:
     with _watch().installed():
-        return frozenset(play(draw(seed, day=Day.SCRIPTED)).violations), _watch().reaches
+        return frozenset(play(_scenario(seed)).violations), _watch().reaches
 
 
 def reveals(mutant: Mutant, seed: int, known: frozenset[Violation] | None = None) -> Violation | None:
     """Return a violation that a seed has only with a mutant; `known` are those without it, None = not played yet."""
-    scenario = draw(seed, mutant.family, Day.SCRIPTED)
+    scenario = _scenario(seed, mutant.family)
     with mutant.applied():
         violations = play(scenario).violations.keys()
     if violations and known is None:
@@ -272,12 +281,10 @@ def reveals(mutant: Mutant, seed: int, known: frozenset[Violation] | None = None
     return min(violations - (known or frozenset()), default=None)
 
 
-def candidates(mutant: Mutant, plays: Mapping[int, Play], hint: int | None) -> list[int]:
-    """Return the seeds in which a mutant differs. Those come first that are like a hint, or in which it acts."""
+def candidates(mutant: Mutant, plays: Mapping[int, Play]) -> list[int]:
+    """Return the seeds in which a mutant differs. Those come first in which it acts."""
     reaches = {seed: reach for seed, (_, reached) in plays.items() if (reach := reached.get(mutant.name))}
-    names = {seed: draw(seed, day=Day.SCRIPTED).layout.name for seed in plays}
-    like = None if hint is None else draw(hint, day=Day.SCRIPTED).layout.name
-    return sorted(reaches, key=lambda seed: (seed != hint, -reaches[seed], names[seed] != like, names[seed] == "drawn"))
+    return sorted(reaches, key=lambda seed: (-reaches[seed], _scenario(seed).layout.name == "drawn"))
 
 
 def _search(task: tuple[int, Sequence[tuple[int, frozenset[Violation] | None]]]) -> int | None:
@@ -291,17 +298,18 @@ def _search(task: tuple[int, Sequence[tuple[int, frozenset[Violation] | None]]])
     return None
 
 
-def _own_seeds(mutant: Mutant, most: int) -> list[int]:
-    """Return the first seeds of a mutant's family that have its circumstances."""
-    return list(
-        itertools.islice(
-            (n for n in itertools.count() if mutant.may_occur_in(draw(n, mutant.family, Day.SCRIPTED))), most
-        )
-    )
+def _likely_seeds(mutant: Mutant, hint: int | None, most: int) -> list[int]:
+    """Return the first seeds with the circumstances that a mutant names, or else with those of its former seed."""
+    if mutant.family is not None:
+        own = (seed for seed in itertools.count() if mutant.may_occur_in(_scenario(seed, mutant.family)))
+        return list(itertools.islice(own, most))
+    if hint is None or (name := _scenario(hint).layout.name) == "drawn":
+        return []
+    return [seed for seed in range(3 * ENOUGH_ROUNDS) if seed != hint and _scenario(seed).layout.name == name][:most]
 
 
 def search(mutants: Sequence[Mutant], recorded: Mapping[str, int], pool: Pool, most_replays: int) -> dict[str, int]:
-    """Return a seed for each mutant that one reveals: the recorded one, or else one from a campaign for all others."""
+    """Return a seed for each mutant that one reveals: the recorded one, a similar one, or one from a campaign."""
 
     def run(seeds: Mapping[Mutant, Sequence[tuple[int, frozenset[Violation] | None]]]) -> dict[str, int]:
         results = pool.imap(_search, [(MUTANTS.index(mutant), own) for mutant, own in seeds.items()])
@@ -309,17 +317,22 @@ def search(mutants: Sequence[Mutant], recorded: Mapping[str, int], pool: Pool, m
 
     revealed = run({mutant: [(recorded[mutant.name], None)] for mutant in mutants if mutant.name in recorded})
     missed = [mutant for mutant in mutants if mutant.name not in revealed]
-    seeds = range(ENOUGH_ROUNDS if any(mutant.family is None for mutant in missed) else 0)
-    plays = dict(zip(seeds, pool.imap(_play_watched, seeds), strict=True))
-    replays: dict[Mutant, Sequence[tuple[int, frozenset[Violation] | None]]] = {}
-    for mutant in missed:
-        if mutant.family is None:
-            differing = candidates(mutant, plays, recorded.get(mutant.name))
-            print(f"{mutant.name}: differs in {len(differing)} of {len(plays)} rounds", flush=True)
-            replays[mutant] = [(seed, plays[seed][0]) for seed in differing[:most_replays]]
-        else:
-            replays[mutant] = [(seed, None) for seed in _own_seeds(mutant, most_replays)]
-    return revealed | run(replays)
+    hinted = {mutant: _likely_seeds(mutant, recorded.get(mutant.name), most_replays) for mutant in missed}
+    revealed |= run({mutant: [(seed, None) for seed in seeds] for mutant, seeds in hinted.items() if seeds})
+    for first in range(0, ENOUGH_ROUNDS, _BATCH):
+        if not (missed := [mutant for mutant in missed if mutant.name not in revealed and mutant.family is None]):
+            break
+        seeds = range(first, first + _BATCH)
+        plays = dict(zip(seeds, pool.imap(_play_watched, seeds), strict=True))
+        replays = {}
+        for mutant in missed:
+            differing = candidates(mutant, plays)
+            print(f"{mutant.name}: differs in {len(differing)} of the seeds {first} to {seeds[-1]}", flush=True)
+            replays[mutant] = [
+                (seed, plays[seed][0]) for seed in differing[: 1 + most_replays * _BATCH // ENOUGH_ROUNDS]
+            ]
+        revealed |= run(replays)
+    return revealed
 
 
 def main() -> int:
@@ -337,7 +350,7 @@ def main() -> int:
     if options.replay is not None:
         for mutant in mutants:
             with mutant.applied():
-                print(mutant.name, play(draw(options.replay, mutant.family, Day.SCRIPTED)).report(), sep="\n")
+                print(mutant.name, play(_scenario(options.replay, mutant.family)).report(), sep="\n")
         return 0
     if not (options.only or options.record):
         for mutant in (mutant for mutant in mutants if mutant.name not in recorded):

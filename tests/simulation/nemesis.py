@@ -27,7 +27,7 @@ from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.node import SITES, Node
 from tests.simulation.promises import health_of
 from tests.simulation.rewind import STEPS
-from tests.simulation.scenario import Event
+from tests.simulation.scenario import Day, Event
 from tests.simulation.session import RECOVERY
 
 _MOST_SERVERS: Final = 4
@@ -235,12 +235,13 @@ class Nemesis:
         await self._start(server)
 
     async def _start(self, server: Server) -> None:
-        """Start a server through its unit. In half of the cases, another crash strikes at some step of its rewind."""
+        """Start a server through its unit. Outside ordinary months, a crash strikes in half of its rewinds."""
         agent = self._fleet.agents.get(server)
         if agent is None or not agent.has_drop_in:
             server.start()
             return
-        crash_at = self._chance.choice(STEPS) if self._chance.random() < 0.5 else ""
+        crashes = self._chance.random() < 0.5 and self._fleet.scenario.day is not Day.ORDINARY
+        crash_at = self._chance.choice(STEPS) if crashes else ""
         victims: list[Node | str] = ["drop-in", "host", *(node for node in self._fleet.nodes if node.leads)]
         await self.start_with_crash(agent, self._chance.choice(victims), crash_at)
 
@@ -634,6 +635,55 @@ class Nemesis:
             self._cluster.touched.add(replica)
             replica.must_stay_stopped = True
             replica.spawn(replica.channel.fail_applier(DUPLICATE_KEY))
+
+    async def pause_replication(self, replica: Server) -> None:
+        """Stop replication by SQL and start it again, as for a backup."""
+        if replica.channel.replicates:
+            await self.stop_replication(replica)
+            await self.held()
+            await self._start_by_sql(replica)
+
+    async def mend_applier(self, replica: Server) -> None:
+        """End the applier with an error about data. An operator removes the cause, and starts it."""
+        if replica.channel.replicates:
+            await self.applier_error(replica)
+            await self.held()
+            await self._start_by_sql(replica)
+
+    async def skip_transaction(self, replica: Server, *, by_sql: bool = False) -> None:
+        """End the applier with an error about data. An operator skips the transaction, whose row is then missing."""
+        if not replica.channel.replicates:
+            return
+        await self.applier_error(replica)
+        await self.held()
+        if replica.runs and (failed := replica.channel.failed_transaction) and failed.row is not None:
+            self._cluster.edited.add(failed.row)
+            if by_sql:
+                replica.channel.skip_transaction()
+            else:
+                await self._primacy.run(f"server replication skip {replica.key}")
+        await self._start_by_sql(replica)
+
+    async def skip_by_sql(self, replica: Server) -> None:
+        await self.skip_transaction(replica, by_sql=True)
+
+    async def _start_by_sql(self, replica: Server) -> None:
+        await self._world.until(lambda: not replica.hung)
+        if replica.running and replica.data.channel is not None:
+            replica.channel.start(receiver=True, applier=True)
+        self._cluster.touched.discard(replica)
+
+    async def stray_write(self, replica: Server) -> None:
+        """Insert a row as an administrator, who switches `super_read_only` off for that statement."""
+        if not replica.channel.replicates or replica.channel.is_stuck or replica.variables.source_enabled:
+            return
+        variables, row = replica.variables, next(self._fleet.rows)
+        self._cluster.edited.add(row)
+        was_on, variables.super_read_only = variables.super_read_only, False
+        with Session(replica, replica.host, Account.PRIVILEGED, read_only=False) as session:
+            replica.sessions.append(session)
+            await replica.write(session, row)
+        variables.super_read_only = was_on
 
     async def set_read_only(self, primary: Server) -> None:
         """Make the primary read-only by SQL, and forget about it."""

@@ -41,6 +41,8 @@ _ADVISED_S: Final = 7.0
 """Longer than a poll interval, so that the advice is about the present state."""
 _REMEDY_S: Final = 6.0
 _MOST_REMEDIES: Final = 16
+_PRECAUTIONS: Final = ("back up ", "make sure that ")
+"""Work by hand that changes no server, so that no later request depends on it."""
 
 
 def is_whole(fleet: Fleet) -> bool:
@@ -69,7 +71,9 @@ async def settle(fleet: Fleet, within_s: float) -> None:
     world = fleet.world
     checker, deadline_s = fleet.checker, world.now_s + within_s
     disturbed_s = busy_s = world.now_s
-    while world.now_s < deadline_s or (checker.open_recoveries and world.now_s < deadline_s + 2 * SETTLE_S):
+    while world.now_s < deadline_s or (
+        checker.open_recoveries and world.now_s < deadline_s + 2 * max(SETTLE_S, 2 * world.copy_s)
+    ):
         await asyncio.sleep(0.5)
         is_busy = checker.open_recoveries or not any(node.leads for node in fleet.nodes)
         is_owed = checker.liveness.is_waiting or checker.liveness.owes_replica(fleet.clusters[0])
@@ -91,7 +95,20 @@ class Operator:
         self._world, self._checker, self._primacy = fleet.world, fleet.checker, fleet.workstation
         self._tried: list[object] = []
 
-    async def repair(self) -> None:
+    async def repair(self, first: Option | None = None) -> None:
+        """Make the clusters whole. Advice may lower the protection for that, but must then restore it."""
+        orders = self._checker.orders
+        chosen = orders.policies[-1].protection
+        if first is not None:
+            await self._follow(first)
+        await self._follow_advice()
+        option = recommended(self._fleet)
+        if orders.policies[-1].protection != chosen and any("policy set" in line for line in _commands(option)):
+            await self._follow(option)
+        if (left := orders.policies[-1].protection) != chosen:
+            self._checker.violate(Violation.POLICY_LOWERED, f"the operator chose {chosen}; the advice leaves {left}")
+
+    async def _follow_advice(self) -> None:
         fleet, has_waited = self._fleet, True
         if not fleet.scenario.policy.acts and not is_whole(fleet):
             await self._primacy.insist("policy set fleet --mode act")
@@ -116,8 +133,7 @@ class Operator:
 
     async def _act(self, advised: Sequence[Advice]) -> bool:
         """Follow one option; return whether there was any."""
-        first = recommended(self._fleet)
-        if first.steps:
+        if recommended(self._fleet).steps:
             advised = [advice_from_proto(health_of(self._fleet).story.advice), *advised]
         for step in (step for advice in advised for option in advice.options for step in option.steps):
             if await self._work(step):
@@ -133,26 +149,30 @@ class Operator:
             return False
         option = min(choices, key=lambda choice: choice[0])[1]
         self._tried.append(_commands(option))
-        is_recommended = option == first
+        await self._follow(option)
+        return True
+
+    async def _follow(self, option: Option) -> None:
+        is_prepared = True
         for step in option.steps:
             if step in changes_of(option):
                 assert isinstance(step, Request)
-                is_recommended &= await self._send(step, is_recommended=is_recommended)
+                is_prepared &= await self._send(step, is_prepared=is_prepared)
             else:  # A request may fail after work that this operator cannot do.
-                is_recommended &= isinstance(step, Request | StopClients)
-        return True
+                is_precaution = isinstance(step, ByHand) and step.text.startswith(_PRECAUTIONS)
+                is_prepared &= is_precaution or isinstance(step, Request | StopClients)
 
-    async def _send(self, request: Request, *, is_recommended: bool) -> bool:
-        """Send a request; return whether it has done its work."""
+    async def _send(self, request: Request, *, is_prepared: bool) -> bool:
+        """Send a request, which must succeed if the steps before it are done; return whether it has."""
         checker, primacy = self._checker, self._primacy
-        is_judged = is_recommended and not checker.open_recoveries
+        is_judged = is_prepared and not checker.open_recoveries
         checker.on_fault()
         checker.tally.count(Help.ACTIONS)
         is_done = await primacy.send(request)
         if is_judged and primacy.exit_code not in (Exit.UNAVAILABLE, Exit.INTERRUPTED):
-            checker.tally.count(Check.RECOMMENDED_ACTION)
+            checker.tally.count(Check.OFFERED_COMMAND)
             if not is_done:
-                evidence = f"`primacy {request.command}` is recommended, and fails: {primacy.refusal[-300:]}"
+                evidence = f"`primacy {request.command}` is offered, and fails: {primacy.refusal[-300:]}"
                 checker.violate(Violation.REFUSED_ADVICE, evidence)
         if not is_done:
             checker.tally.count(Help.REFUSED_ACTIONS)

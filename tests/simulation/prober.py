@@ -49,17 +49,17 @@ class ModelProber:
     async def probe(
         self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
     ) -> ProbeResult:
-        world, started_s = self._world, self._world.now_s
+        world, started_s = self._world, self._world.loop.played_s
         timer = asyncio.get_running_loop().call_later(LONG_S, on_long)
         outcome: Instance | ProbeFailure
         try:
-            outcome = await self._read(key, depth, started_s + deadline.total_seconds())
+            outcome = await self._read(key, depth, world.now_s + deadline.total_seconds())
         except MysqlError as error:
             outcome = ProbeFailure(_FAILURES[type(error)], error.number, error.problem)
         finally:
             timer.cancel()
         return ProbeResult(
-            key, depth, outcome, int(started_s * 1e9), int(world.now_s * 1e9), world.time_of(world.now_s)
+            key, depth, outcome, int(started_s * 1e9), int(world.loop.played_s * 1e9), world.time_of(world.now_s)
         )
 
     async def _read(self, key: InstanceKey, depth: ProbeDepth, deadline_s: float) -> Instance:

@@ -108,7 +108,7 @@ class Process:
         return self._loop.now_s
 
     def boottime_ns(self) -> int:
-        return int(self._loop.now_s * 1e9)
+        return int(self._loop.played_s * 1e9)
 
     def boot_id(self) -> str:
         return self.host

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.simulation.rounds import play, shrink
-from tests.simulation.scenario import draw
+from tests.simulation.scenario import Day, draw
 from tests.simulation.transcript import DIRECTORY, Transcript, output_of, paths, rounded
 
 
@@ -25,9 +25,9 @@ def rewrite(path: Path) -> tuple[bool, list[str]]:
     return after != before, problems
 
 
-def transcript_of(seed: int) -> Transcript:
+def transcript_of(seed: int, day: Day | None) -> Transcript:
     """Return the round of a seed, reduced to what its first violation needs, with each violation as a known fault."""
-    outcome = play(draw(seed))
+    outcome = play(draw(seed, day=day))
     if violation := next(iter(outcome.violations), None):
         outcome = shrink(outcome, violation)
     if (readable := play(rounded(outcome.scenario))).violations.keys() == outcome.violations.keys():
@@ -40,12 +40,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.rewrite", description=__doc__)
     parser.add_argument("--name", default="", help="a part of the names of the transcripts; with --seed, the new name")
     parser.add_argument("--seed", type=int, help="write a new transcript")
+    parser.add_argument("--day", type=Day, choices=list(Day), help="with --seed: its class; default: its own")
     parser.add_argument("--jobs", type=int, default=2, help="number of processes")
     options = parser.parse_args()
     gc.freeze()  # Otherwise the collection after each round visits every module.
     if options.seed is not None:
         path = DIRECTORY / f"{options.name or f'seed_{options.seed}'}.txt"
-        path.write_text(str(transcript_of(options.seed)))
+        path.write_text(str(transcript_of(options.seed, options.day)))
         print(f"wrote {path}")
         return 0
     chosen, changed_count, failed_count = [path for path in paths() if options.name in path.stem], 0, 0

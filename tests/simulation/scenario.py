@@ -1,6 +1,8 @@
 """What a seed stands for: clusters, a policy, and faults with their times. Pure.
 
-Layouts, policies and actions are those of `make faults`. Each seed first draws a subset of the actions, so that a few
+Half of the seeds are ordinary months, which draw from `incidents.py`. The others are rare rounds.
+
+Their layouts, policies and actions are those of `make faults`. Each first draws a subset of the actions, so that a few
 of them meet often (Groce et al., "Swarm Testing", 2012). Circumstances that need several faults in a certain order are
 too rare even so, so the seeds take turns among the `Family`s. Some of these are tables in `circumstances.py`.
 """
@@ -17,9 +19,13 @@ from typing import Final
 from lab.sites import Layout, OptionFile, SemiSync
 from services.shared.topology.server import Flavor
 from tests.faults.plan import POLICIES, Action, Agents, Fault, Policy, weighted
-from tests.simulation import circumstances
+from tests.simulation import circumstances, incidents
 from tests.simulation.circumstances import Circumstance, Moment
 
+AN_HOUR_S: Final = 3600.0
+_INCIDENTS_PER_MONTH: Final = 3
+_RECOMMENDED: Final = "--durability strict --rebuild-unacknowledged"
+"""The policy of `docs/how-to/install.md`."""
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _THREE_NODES: Final = 0.1
 """The share of the rounds that have three nodes without needing them."""
@@ -92,11 +98,12 @@ _OF_REPLICA: Final = (
     Action.MOVE_TO_OTHER_CLUSTER,
     Action.SPLIT,
 )
-FAULTS: Final = (
+_RARE_FAULTS: Final = (
     *_COMMON,
     *(Fault(action) for action in _OF_PRIMARY),
     *(Fault(action, secondary=True) for action in _OF_REPLICA),
 )
+FAULTS: Final = tuple(dict.fromkeys((*_RARE_FAULTS, *incidents.FAILURES, *incidents.WORK)))
 _FAILURES: Final = {
     Action.KILL: 6,
     Action.VANISH: 3,
@@ -140,6 +147,8 @@ _NOT_WITH_STANDBY: Final = (Action.MOVE_TO_OTHER_CLUSTER, Action.SPLIT, Action.A
 class Day(enum.StrEnum):
     """The class of a round, which decides what primacy owes in it."""
 
+    ORDINARY = enum.auto()
+    """A month of the recommended installation. It heals without a person, and raises no false alarm."""
     RARE = enum.auto()
     """Any configuration and any faults. Only safety and truth are owed."""
     SCRIPTED = enum.auto()
@@ -176,7 +185,7 @@ class Family(enum.StrEnum):
 
 
 _TURNS: Final = (*Family, *(Family.FENCE, Family.PROOF, Family.GATES) * 2, Family.CATCH_UP, Family.LEASE, Family.DRAIN)
-"""The families of consecutive seeds. In 200 seeds, each circumstance has its turn, and most have one per flavor."""
+"""The families of consecutive seeds. With `DAY=rare`, each circumstance has its turn within 200 seeds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +193,7 @@ class Event:
     """One fault of a round.
 
     Attributes:
-        pause_s: Time before it, since the previous event.
+        pause_s: Time before it, since the previous event. In an ordinary month, an hour or more is quiet time.
         hold_s: How long it lasts; None = until all faults end, infinite = for ever.
         seed: For its own choices, which stay the same when other events are removed.
         server: The name of the replica that a secondary fault hits; empty = any.
@@ -223,6 +232,7 @@ class Scenario:
         has_careless_hook: The rebuild hook starts MariaDB with only `read_only`. No seed draws it: that breaks the
             contract of the hook, and the first write of a privileged client fails the rebuild.
         has_known_routers: The nodes know the routers, and wait for them in a promotion.
+        copy_s: How long a copy of a server takes.
         brake: The setting `brake.recoveries`; 0 = its default.
         has_drop_in: Servers with an agent ask for a rewind before they start, and are restarted if it kills them.
     """
@@ -252,6 +262,17 @@ class Scenario:
     has_drop_in: bool = False
     has_careless_hook: bool = False
     day: Day = Day.SCRIPTED
+    copy_s: float = 2.0
+
+    @property
+    def incidents(self) -> list[list[Event]]:
+        """The events of a month, split at its quiet times."""
+        groups: list[list[Event]] = []
+        for event in self.events:
+            if not groups or event.pause_s >= AN_HOUR_S:
+                groups.append([])
+            groups[-1].append(event)
+        return groups
 
     @property
     def has_other_cluster(self) -> bool:
@@ -269,7 +290,8 @@ class Scenario:
         """Return it without one event; the later ones keep their times."""
         before, (removed, *after) = self.events[:index], self.events[index:]
         if not after:
-            return replace(self, events=before, last_pause_s=self.last_pause_s + removed.pause_s)
+            added_s = 0 if self.day is Day.ORDINARY else removed.pause_s
+            return replace(self, events=before, last_pause_s=self.last_pause_s + added_s)
         return replace(
             self, events=(*before, replace(after[0], pause_s=removed.pause_s + after[0].pause_s), *after[1:])
         )
@@ -305,9 +327,50 @@ class Scenario:
         return "; ".join(text for text, is_present in features.items() if is_present)
 
 
-def draw(seed: int, family: Family | None = None, day: Day = Day.RARE) -> Scenario:
-    """Return the scenario of a seed; without a family, the seeds take turns."""
-    return replace(_draw_rare(seed, family), day=day)
+def draw(seed: int, family: Family | None = None, day: Day | None = None) -> Scenario:
+    """Return the scenario of a seed, which also chooses the class and the family unless they are given."""
+    day = day or (Day.RARE if family else _day_of(seed))
+    return _draw_month(seed) if day is Day.ORDINARY else replace(_draw_rare(seed, family), day=day)
+
+
+def _day_of(seed: int) -> Day:
+    """One of each two seeds is ordinary. If it were always the even one, some circumstances would never have a turn."""
+    pair, place = divmod(seed, 2)
+    return Day.ORDINARY if place == random.Random(f"day {pair}").getrandbits(1) else Day.RARE
+
+
+def _draw_month(seed: int) -> Scenario:
+    """Incidents with quiet time between them. Each is a failure or work, and a further failure meets a third."""
+    chance, events = random.Random(f"month {seed}"), list[Event]()
+
+    def add(faults: Mapping[Fault, int], pause_s: float) -> None:
+        hold_s = round(chance.choice((2, 6, 12)) * chance.uniform(0.5, 1.5), 2)
+        fault = weighted(chance, faults)
+        outlasts_repair = fault in incidents.FAILURES and not fault.secondary and chance.random() < 0.5
+        events.append(Event(fault, pause_s, None if outlasts_repair else hold_s, chance.getrandbits(32)))
+
+    for _ in range(_INCIDENTS_PER_MONTH):
+        add(incidents.FAILURES | incidents.WORK, AN_HOUR_S * chance.choice((2, 20, 200, 400)))
+        if chance.random() < 1 / 3:
+            add(incidents.FAILURES, round(chance.uniform(0.1, 10), 2))
+    has_agents = chance.random() < 0.4
+    scenario = Scenario(
+        seed,
+        Layout(
+            "month", flavor=chance.choice(list(Flavor)), option_file=OptionFile.ALL_READ_ONLY, fleet_policy=_RECOMMENDED
+        ),
+        tuple(events),
+        agents=Agents.ALL if has_agents else Agents.NONE,
+        wan_delay_s=0.002,
+        last_pause_s=2.0,
+        has_bursts=chance.random() < 0.7,
+        outlasts_repairs=True,
+        has_known_routers=True,
+        has_drop_in=has_agents,
+        day=Day.ORDINARY,
+        copy_s=weighted(chance, {10.0: 3, 40.0: 1}),
+    )
+    return replace(scenario, node_count=3 if scenario.needs_three_nodes else 1)
 
 
 def _draw_rare(seed: int, family: Family | None) -> Scenario:
@@ -355,11 +418,14 @@ def _in_turn(scenario: Scenario, table: Mapping[str, Circumstance], turn: int, c
         left_s = max(left_s - pause_s, hold_s + 0.6 if hold_s and hold_s < math.inf else 0)
         fault = Fault(step.action, secondary=bool(step.replica))
         events.append(Event(fault, pause_s, hold_s, chance.getrandbits(32), step.replica, step.begins_at, step.ends_at))
+    policy = chance.choice(case.policies)
+    if case.max_lost and policy is Policy.BOUNDED:
+        layout = replace(layout, fleet_policy=f"{layout.fleet_policy} --max-lost {case.max_lost}".strip())
     scenario = Scenario(
         scenario.seed,
         layout,
         tuple(events),
-        chance.choice(case.policies),
+        policy,
         case.agents,
         filtered=case.filtered,
         has_stale_clients=True,
@@ -621,7 +687,7 @@ def _draw_freely(seed: int) -> Scenario:
     layout = _layout(chance)
     agents = weighted(chance, {Agents.NONE: 8, Agents.ALL: 3, Agents.SOME: 1})
     weights = {fault: weight for fault, weight in _COMMON.items() if sometimes(0.85)}
-    for fault in FAULTS[len(_COMMON) :]:
+    for fault in _RARE_FAULTS[len(_COMMON) :]:
         is_possible = agents is not Agents.NONE or not fault.action.endswith("_agent")
         if is_possible and sometimes(0.35 if fault.action in _FREQUENT else 0.08):
             weights[fault] = 5

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from services.discovery.core.observe import observe
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
@@ -349,7 +349,10 @@ class ModelSession(port.Session):
         return self.read_semi_sync(altered(instance, settings=settings))
 
     def read_details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
-        return ServerDetails()
+        if request.kind is not ChangeKind.SKIP_TRANSACTION:
+            return ServerDetails()
+        failed = self._look(lambda server: server.channel.failed_transaction)
+        return ServerDetails(failed_transaction=failed.mysql_gtid if failed else "")
 
     def refusing_variables(self) -> list[str]:
         variables = self._read(Ahead.REFUSING_VARIABLES)

@@ -1,82 +1,90 @@
-"""The result of a campaign: the claim, the counts behind it, and whether they are within their floors and ceilings."""
+"""The result of one class of rounds: its claim, the counts behind it, and their floors and ceilings."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from tests.faults.claims import Violation
-from tests.simulation.checker.limits import Limit, Shortfall
-from tests.simulation.checker.tally import Check, Counted, Help
+from tests.simulation.checker.limits import Limit, Obstacle, Shortfall
+from tests.simulation.checker.tally import Check, Counted, Help, Incident
 from tests.simulation.coverage import Coverage
-from tests.simulation.healing import Healing
 from tests.simulation.rounds import Outcome
+from tests.simulation.scenario import Day
 
 ENOUGH_ROUNDS: Final = 200
-"""In a shorter campaign, a count may miss its bound by chance."""
-_SHOWN_SEEDS: Final = 12
-_OF_LOSS: Final = frozenset(
-    {
-        Violation.LOSS_BEYOND_POLICY,
-        Violation.SILENT_LOSS,
-        Violation.AVOIDABLE_LOSS,
-        Violation.SECOND_PROMOTION,
-        Violation.NOT_RESCUED,
-        Violation.COPY_DISCARDS_WRITES,
-    }
-)
-_OF_LIVENESS: Final = frozenset({Violation.NO_FAILOVER, Violation.NOT_REOPENED, Violation.NO_COMMITS})
+"""With fewer consecutive rare rounds, a count may miss its bound by chance."""
+_SHOWN_SEEDS: Final = 40
+_SHOWN_OUTAGES: Final = 5
+_SHORTFALL_SHARE: Final = 0.1
+"""Rare rounds owe no repair, but a primacy that repairs nothing must not pass."""
 _TRUE_LOSS_SHARE: Final = 0.1
 
 
 @dataclass(slots=True)
 class Summary:
-    """The sum of rounds.
+    """The sum of the rounds of one class.
 
     Attributes:
-        rounds_with: The number of rounds in which each count was not zero, and in which each way to heal was used.
-        unhealed_count: The number of rounds that need an operator if the policy switches all healing off.
+        rounds_with: The number of rounds in which each count was not zero.
         seeds: Those with each kind of violation.
+        lost_counts: The missing writes of each round, by the protection of its policy.
+        outages: The longest time without a writer in each round, with its seed.
     """
 
+    day: Day
     round_count: int = 0
     counts: Counter[Counted] = field(default_factory=Counter)
-    rounds_with: Counter[Counted | Healing] = field(default_factory=Counter)
-    unhealed_count: int = 0
+    rounds_with: Counter[Counted] = field(default_factory=Counter)
     seeds: defaultdict[Violation, list[int]] = field(default_factory=lambda: defaultdict(list))
+    lost_counts: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
+    outages: list[tuple[float, int]] = field(default_factory=list)
+    seeds_with_person: list[int] = field(default_factory=list)
     coverage: Coverage = field(default_factory=Coverage)
 
-    def add(self, outcome: Outcome, *, would_need_operator: bool) -> None:
-        """Add a round, and whether it would need an operator without healing."""
+    def add(self, outcome: Outcome) -> None:
+        seed = outcome.scenario.seed
         self.round_count += 1
         self.counts += outcome.counts
         self.rounds_with.update(outcome.counts.keys())
-        self.rounds_with.update(healing for healing in Healing if healing.was_used_in(outcome))
-        self.unhealed_count += would_need_operator
+        self.lost_counts[outcome.protection].append(outcome.lost_count)
+        self.outages.append((outcome.longest_outage_s, seed))
         self.coverage.counts += outcome.coverage.counts
+        if outcome.counts[Help.ROUNDS_WITH_AN_OPERATOR]:
+            self.seeds_with_person.append(seed)
         for violation in outcome.violations:
-            self.seeds[violation].append(outcome.scenario.seed)
+            self.seeds[violation].append(seed)
 
-    def failed_count(self, kinds: frozenset[Violation] = frozenset(Violation)) -> int:
-        return len({seed for violation in kinds & self.seeds.keys() for seed in self.seeds[violation]})
+    @property
+    def title(self) -> str:
+        return f"{self.round_count} {self.day} {'months' if self.day is Day.ORDINARY else 'rounds'}"
+
+    @property
+    def failed_count(self) -> int:
+        return len({seed for seeds in self.seeds.values() for seed in seeds})
 
     def claim(self) -> str:
-        lost, stuck = self.failed_count(_OF_LOSS), self.failed_count(_OF_LIVENESS)
-        limit_count = sum(self.rounds_with[limit] for limit in Limit if not limit.is_policy)
-        claim = (
-            f"In {self.round_count} rounds, no acknowledged write was lost beyond the policy, and writes resumed"
-            f" without an operator whenever the policy allowed it ({self.counts[Check.WRITES_RESUME]} times),"
-            f" except for the named limits, which occurred {limit_count} times."
-        )
-        exceptions = (
-            f"NOT TRUE: {lost} rounds have lost writes, and in {stuck} writes have not resumed. The claim was: "
-        )
-        return f"{exceptions}{claim}" if lost or stuck else claim
+        obstacle_count = sum(self.counts[obstacle] for obstacle in Obstacle)
+        if self.day is Day.ORDINARY:
+            claim = (
+                "no acknowledged write was lost beyond the policy, no alarm was false, and a person was needed only"
+                f" if data was at stake or the policy forbade the repair. A named limit delayed writes {obstacle_count}"
+                " times."
+            )
+        else:
+            limit_count = sum(self.rounds_with[limit] for limit in Limit if not limit.is_policy)
+            claim = (
+                f"primacy did nothing unsafe and stated nothing untrue. Named limits excused a loss {limit_count}"
+                f" times, an outage of any length {obstacle_count} times, and a missing repair"
+                f" {sum(self.rounds_with[shortfall] for shortfall in Shortfall)} times."
+            )
+        withdrawal = f"NOT TRUE in {self.failed_count} of them: " if self.seeds else ""
+        return f"{withdrawal}In {self.title}, {claim}"
 
     def missed_bounds(self) -> Iterator[str]:
-        """Yield each floor and ceiling that the counts miss."""
+        """Yield each floor and ceiling that the counts of rare rounds miss."""
         rounds = self.round_count
         for check in (check for check in Check if self.counts[check] < check.floor * rounds):
             yield f"{_name(check)} was judged {self.counts[check]} times; the floor is {check.floor * rounds:.0f}"
@@ -86,22 +94,45 @@ class Summary:
             yield f"{limit.anchor}: {self.rounds_with[limit]} rounds; the ceiling is {limit.ceiling * rounds:.0f}"
         for entry in (entry for entry in Help if self.counts[entry] > entry.ceiling * rounds):
             yield f"{_name(entry)}: {self.counts[entry]}; the ceiling is {entry.ceiling * rounds:.0f}"
+        for shortfall in Shortfall:
+            if (count := self.rounds_with[shortfall]) > _SHORTFALL_SHARE * rounds:
+                yield f"{_name(shortfall)}: {count} rounds; the ceiling is {_SHORTFALL_SHARE * rounds:.0f}"
+
+    def reach(self) -> Iterator[str]:
+        """Yield what the rounds have put to the test."""
+        yield f"\n== Reached in {self.title}"
+        yield from self.coverage.lines()
+        yield f"judged: {self._listed(Check)}"
 
     def lines(self) -> Iterator[str]:
-        yield from self.coverage.lines()
-        yield "\njudged: " + ", ".join(f"{_name(check)} {self.counts[check]}" for check in Check)
-        yield "operator: " + ", ".join(f"{_name(entry)} {self.counts[entry]}" for entry in Help)
-        yield "rounds with healing: " + ", ".join(f"{_name(entry)} {self.rounds_with[entry]}" for entry in Healing)
-        yield f"rounds with an operator if healing is switched off: {self.unhealed_count}"
-        yield "excused, by the headings of docs/concepts/limits.md:"
-        for limit in Limit:
-            yield f"  {limit.anchor}: {self.counts[limit]} times in {self.rounds_with[limit]} rounds"
-        yield "not repaired: " + ", ".join(f"{entry.name.lower()} {self.rounds_with[entry]}" for entry in Shortfall)
-        yield f"\n{self.failed_count()} of {self.round_count} rounds have a violation"
+        yield f"\n== {self.title}"
+        yield f"with a violation: {self.failed_count}"
         for violation, seeds in sorted(self.seeds.items()):
-            yield f"  {violation}: {len(seeds)} (seeds {' '.join(map(str, seeds[:_SHOWN_SEEDS]))})"
-        yield f"\n{self.claim()}"
+            yield f"  {violation}: {_counted(seeds)}"
+        yield f"need a person: {_counted(self.seeds_with_person)}"
+        yield f"  {self._listed((Help.ACTIONS, Help.REFUSED_ACTIONS))}"
+        if self.day is Day.ORDINARY:
+            yield f"  incidents: {self._listed(Incident)}"
+        yield "lost writes, by policy:"
+        for protection, counts in sorted(self.lost_counts.items()):
+            yield f"  {protection}: {sum(counts)} in {sum(map(bool, counts))} of {len(counts)} rounds"
+        longest = sorted(self.outages, reverse=True)[:_SHOWN_OUTAGES]
+        yield "longest without a writer: " + ", ".join(f"{time_s:.0f} s (seed {seed})" for time_s, seed in longest)
+        yield f"outages beside an obstacle: {self._listed(Obstacle)}"
+        if self.day is Day.RARE:
+            yield f"not repaired: {self._listed(Shortfall)}"
+        for limit in (limit for limit in Limit if self.counts[limit]):
+            yield f"limits.md#{limit.anchor}: {self.counts[limit]} times in {self.rounds_with[limit]} rounds"
+        yield self.claim()
+
+    def _listed(self, entries: Iterable[Counted]) -> str:
+        return ", ".join(f"{_name(entry)} {self.counts[entry]}" for entry in entries)
 
 
-def _name(entry: Check | Help | Healing) -> str:
+def _counted(seeds: list[int]) -> str:
+    shown = " ".join(map(str, seeds[:_SHOWN_SEEDS])) + " …" * (len(seeds) > _SHOWN_SEEDS)
+    return f"{len(seeds)} (seeds {shown})" if seeds else "0"
+
+
+def _name(entry: Counted) -> str:
     return entry.name.lower().replace("_", " ")

@@ -14,7 +14,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
-from tests.simulation.checker.limits import Limit, Shortfall
+from tests.simulation.checker.limits import Limit, Obstacle, Shortfall
 from tests.simulation.checker.statements import is_among
 from tests.simulation.checker.tally import Check
 from tests.simulation.fleet import Fleet
@@ -35,10 +35,12 @@ def test_the_excuses_are_exactly_the_headings_of_the_limits() -> None:
     assert {heading.lower().replace(" ", "-") for heading in headings} == {limit.anchor for limit in Limit}
 
 
-def test_each_violation_and_family_is_documented() -> None:
+def test_each_violation_family_and_limit_is_documented() -> None:
     page = (_CONCEPTS / "simulator.md").read_text()
 
-    assert [name for name in (*Violation, *Family) if f"`{name}`" not in page] == []
+    assert [
+        entry for entry in (*Violation, *Family, *Obstacle, *Shortfall) if f"`{entry.name.lower()}`" not in page
+    ] == []
 
 
 @pytest.mark.parametrize(
@@ -58,21 +60,21 @@ def test_a_stated_loss_covers_only_what_it_names(gtid_set: str, has_it: bool) ->
 
 
 def test_a_campaign_that_judges_nothing_or_excuses_too_much_fails() -> None:
-    judged = Summary(200, Counter(dict.fromkeys(Check, 2000)))
-    excused = Summary(200, judged.counts, Counter({Limit.NORMAL_SHUTDOWN: 100}))
+    judged = Summary(Day.RARE, 200, Counter(dict.fromkeys(Check, 2000)))
+    excused = Summary(Day.RARE, 200, judged.counts, Counter({Limit.NORMAL_SHUTDOWN: 100}))
 
     assert list(judged.missed_bounds()) == []
-    assert len(list(Summary(200).missed_bounds())) == len(Check)
+    assert len(list(Summary(Day.RARE, 200).missed_bounds())) == len(Check)
     assert list(excused.missed_bounds()) == ["normal-shutdown: 100 rounds; the ceiling is 10"]
 
 
 def test_the_claim_is_withdrawn_by_a_lost_write() -> None:
-    summary = Summary(1)
-    assert summary.claim().startswith("In 1 rounds, no acknowledged write was lost")
+    summary = Summary(Day.ORDINARY, 1)
+    assert summary.claim().startswith("In 1 ordinary months, no acknowledged write was lost")
 
     summary.seeds[Violation.LOSS_BEYOND_POLICY].append(0)
 
-    assert summary.claim().startswith("NOT TRUE: 1 rounds have lost writes")
+    assert summary.claim().startswith("NOT TRUE in 1 of them")
 
 
 def test_the_policy_is_that_of_the_real_command_line() -> None:
@@ -120,3 +122,9 @@ def test_only_a_rare_round_may_leave_a_repair_undone(day: Day) -> None:
     assert Violation.FALSE_HEALTHY in outcome.violations
     assert (Violation.NO_FAILOVER in outcome.violations) is (day is not Day.RARE)
     assert outcome.counts[Shortfall.WRITES_DO_NOT_RESUME] == (day is Day.RARE)
+
+
+def test_a_refused_set_up_fails_the_round() -> None:
+    outcome = play(Scenario(1, Layout("three", fleet_policy="--loss lossless --max-lost 1"), node_count=1))
+
+    assert "the set-up is refused" in outcome.violations[Violation.CRASH]

@@ -9,15 +9,26 @@ import sys
 
 import pytest
 
+from tests.faults.claims import Violation
 from tests.simulation.mutants import MUTANTS, SEEDS
 from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
-from tests.simulation.scenario import Family, draw
+from tests.simulation.scenario import Day, Family, draw
+
+_KNOWN_FAULTS = {14: {Violation.FALSE_LOSS}}
+"""By the seed of a rare round. A transcript has each as an `xfail`."""
 
 
 @pytest.mark.parametrize("seed", range(len(Family)))
-def test_a_round_has_no_violation(seed: int) -> None:
-    outcome = play(draw(seed))
+def test_a_rare_round_is_safe_and_true(seed: int) -> None:
+    outcome = play(draw(seed, day=Day.RARE))
+
+    assert outcome.violations.keys() == _KNOWN_FAULTS.get(seed, set()), outcome.report()
+
+
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_an_ordinary_month_has_no_violation(seed: int) -> None:
+    outcome = play(draw(seed, day=Day.ORDINARY))
 
     assert not outcome.violations, outcome.report()
 
@@ -25,14 +36,14 @@ def test_a_round_has_no_violation(seed: int) -> None:
 @pytest.mark.quick
 def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -> None:
     other = subprocess.run(
-        [sys.executable, "-m", "tests.simulation", "--replay", "2"],
+        [sys.executable, "-m", "tests.simulation", "--replay", "2", "--day", "rare"],
         env=os.environ | {"PYTHONHASHSEED": "12345"},
         capture_output=True,
         text=True,
         check=False,
     )
 
-    assert other.stdout.endswith(f"digest {play(draw(2)).digest}\n"), other.stderr
+    assert other.stdout.endswith(f"digest {play(draw(2, day=Day.RARE)).digest}\n"), other.stderr
 
 
 @pytest.mark.quick
@@ -56,8 +67,8 @@ def test_a_watch_changes_no_round_and_sees_which_mutants_would() -> None:
     watch = Watch(MUTANTS)
 
     with watch.installed():
-        watched = play(draw(2))
+        watched = play(draw(2, day=Day.RARE))
 
-    assert watched.digest == play(draw(2)).digest
+    assert watched.digest == play(draw(2, day=Day.RARE)).digest
     assert watch.reaches["failover-never-starts"] is Reach.ACTION
     assert "drain-counts-leaving-acknowledgers" not in watch.reaches

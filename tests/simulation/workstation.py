@@ -158,12 +158,15 @@ class Workstation:
         except CtlError as error:
             return error.exit_code, str(error)
 
-    async def insist(self, line: str) -> None:
-        """Repeat a command until it has done its work, or there is nothing for it to remove."""
+    async def insist(self, line: str) -> bool:
+        """Repeat a command until it has done its work, or there is nothing for it to remove; False = it never has."""
         for _ in range(60):
             if await self.run(line) or (self.exit_code is Exit.NOT_FOUND and line.startswith("server downtime end")):
-                return
+                return True
+            if self.exit_code is Exit.USAGE:
+                break
             await asyncio.sleep(2)
+        return False
 
     # `primacy roll` starts a program for each server, so the simulator makes the calls of that command itself.
 

@@ -98,6 +98,10 @@ class Checker:
     def is_runaway(self) -> bool:
         return self._record_count >= self.most_records
 
+    @property
+    def lost_count(self) -> int:
+        return len(self._clusters[0].missing_rows)
+
     def is_healthy(self, cluster: Cluster, node: Node) -> bool:
         """Return whether a node calls a cluster healthy."""
         return health_on(node, cluster).verdict == health_pb2.VERDICT_HEALTHY

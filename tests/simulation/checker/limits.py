@@ -57,3 +57,12 @@ class Shortfall(enum.Enum):
     @classmethod
     def of(cls, violation: Violation) -> Shortfall | None:
         return next((shortfall for shortfall in cls if violation in shortfall.value), None)
+
+
+class Obstacle(enum.Enum):
+    """A reason for which applications may stay without a writer. Only an ordinary month bounds that time."""
+
+    RIVAL = enum.auto()
+    PROMOTION_IN_DOUBT = enum.auto()
+    HELD_UP_APPLIER = enum.auto()
+    HOLD = enum.auto()

@@ -7,6 +7,7 @@ finding or a blocker, so a primacy that gives a reason for doing nothing fails a
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,9 +16,9 @@ from typing import Final
 
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.shared.topology.channel import ThreadState
 from tests.faults.claims import Violation
 from tests.simulation.checker.gates import is_automatic_failover, retry_pause_s
+from tests.simulation.checker.limits import Obstacle
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
@@ -25,6 +26,7 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.model.channel import LOCK_WAIT_TIMEOUT
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
+from tests.simulation.scenario import Day
 
 _REPAIR_S: Final = 20.0
 """The default failure timeout, a test of the replicas' connections, the timeout of an application, and a margin."""
@@ -32,8 +34,9 @@ _KNOWN_S: Final = 2.5
 """After this time, primacy must have read a state of the primary."""
 _OUTAGE_S: Final = 1.0
 """The routed application writes several times a second."""
-_TRANSFER_S: Final = 5.0
-"""The transfer of a large transaction, and the next write of the application."""
+_OBSTACLE_S: Final = 60.0
+"""How long an obstacle may prolong an outage in an ordinary month: the default wait for a silent replica."""
+_CONNECT_RETRY_S: Final = 60.0
 _AN_HOUR_S: Final = 3600.0
 
 
@@ -69,14 +72,17 @@ class Liveness:
 
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
+        self.longest_outage_s = 0.0
+        self._written_s = math.inf
+        """When the routed application last committed, in played time."""
         self._standing: _Standing | None = None
         self._debt: _Debt | None = None
         self._within_s = 0.0
         """The longest time that a debt of the present outage has allowed: one debt continues the clock of another."""
         self._needs_repair = False
         """A debt of the present outage is one that the end of a fault would not have paid."""
-        self._connecting = 0.0, 0.0
-        """The retry interval of the last replica that waited to connect during an outage, and when it did."""
+        self._obstacles: set[Obstacle] = set()
+        """Those of the present outage."""
         self._absent: set[Server] = set()
         self._failure_counts: Counter[RecoveryKind] = Counter()
         self._failovers: list[tuple[Recovery, float]] = []
@@ -135,13 +141,20 @@ class Liveness:
         if self._needs_repair and is_repaired and server.origin is Origin.PRIMACY:
             self._truth.tally.count(Check.WRITES_RESUME)
         self._debt, self._needs_repair = None, False
+        self._obstacles.clear()
+        self._measure_outage()
+        self._written_s = self._truth.world.loop.played_s
         self._truth.watch.update("writes are owed", False)
+
+    def _measure_outage(self) -> None:
+        self.longest_outage_s = max(self.longest_outage_s, self._truth.world.loop.played_s - self._written_s)
 
     def on_command(self) -> None:
         self._needs_repair = False
 
     def observe(self, cluster: Cluster) -> None:
         truth, primary = self._truth, cluster.published
+        self._measure_outage()
         if primary is None or primary not in cluster.members:
             self._debt = None
             return
@@ -150,21 +163,16 @@ class Liveness:
         self._needs_repair |= debt is not None and debt.violation is not Violation.NO_COMMITS
         owed_s = truth.watch.update("writes are owed", debt)
         self._within_s = max(debt.within_s, self._within_s if owed_s > 0 else 0.0) if debt else 0.0
-        if debt is not None and owed_s > self._within_s + self._retry_s(cluster):
+        if debt is not None and owed_s > self._within_s + self._retry_s:
             truth.tally.violate(debt.violation, debt.evidence)
         for member in cluster.members:
             self._judge_return(cluster, primary, member)
 
-    def _retry_s(self, cluster: Cluster) -> float:
-        """Return the pause after primacy's failed attempts, and that of a replica which waits to connect again."""
-        count = max(self._failure_counts.values(), default=0)
-        channels = (member.channel for member in cluster.members if member.running and self._works(cluster.rightful))
-        connect_s = (channel.info.retry_s for channel in channels if channel.io_state is ThreadState.CONNECTING)
-        now_s = self._truth.world.now_s
-        if retry_s := max(connect_s, default=0.0):
-            self._connecting = retry_s, now_s
-        retry_s, seen_s = self._connecting  # After its connection, a replica must still receive what it lacks.
-        return retry_pause_s(count) + (retry_s if now_s - seen_s < _TRANSFER_S else 0.0)
+    @property
+    def _retry_s(self) -> float:
+        """The pause after primacy's failed attempts, and that of replicas which the policy forbids it to reconnect."""
+        reconnects = all(policy.start_stopped_replication for policy in self._truth.orders.policies)
+        return retry_pause_s(max(self._failure_counts.values(), default=0)) + (0 if reconnects else _CONNECT_RETRY_S)
 
     def _note_standing(self, cluster: Cluster, primary: Server) -> None:
         watch, variables = self._truth.watch, primary.variables
@@ -200,28 +208,50 @@ class Liveness:
             return None
         if len(truth.orders.policies) > 1 or truth.orders.may_be_hands_off or truth.leader is None:
             return None
-        if primary is not cluster.rightful or self._has_rival(cluster) or truth.orders.may_be_drained(str(primary.key)):
+        if truth.orders.may_be_drained(str(primary.key)):
             return None
+        if primary is not cluster.rightful or self._has_rival(cluster):
+            return self._owed_despite(cluster, Obstacle.RIVAL)
         is_in_doubt = any(map(truth.is_silent, truth.in_doubt))
         was_counted = truth.watch.duration_s("in doubt") >= 0
         if truth.watch.update("in doubt", is_in_doubt) >= 0 and not was_counted:
             truth.tally.count(Check.PROMOTION_IN_DOUBT)
         if is_in_doubt:
-            return None  # That server may take writes.
+            return self._owed_despite(cluster, Obstacle.PROMOTION_IN_DOUBT)
         if self._works(primary) and not primary.has_lost_data:
             return self._owed_by_primary(cluster, primary)
-        if successor := self._successor(cluster, primary, policy := truth.orders.policies[0]):
+        if not self._is_confirmed(cluster, primary, policy := truth.orders.policies[0]):
+            return None
+        if self.may_be_on_hold:
+            return self._owed_despite(cluster, Obstacle.HOLD)
+        channels = (member.channel for member in cluster.members if member is not primary and self._works(member))
+        if any(channel.is_held_up and not channel.info.delay_s for channel in channels):
+            return self._owed_despite(cluster, Obstacle.HELD_UP_APPLIER)
+        if successor := self._successor(cluster, primary, policy):
             longer = max(policy.least_silence - Policy().least_silence, timedelta())
             evidence = f"{primary} has failed, and writes do not resume, although the policy allows {successor}"
             wait = policy.stall_timeout if primary.stalled else longer
             return _Debt(Violation.NO_FAILOVER, evidence, _REPAIR_S + wait.total_seconds())
         return None
 
+    def _owed_despite(self, cluster: Cluster, obstacle: Obstacle) -> _Debt | None:
+        """Count an outage beside an obstacle, and bound it in an ordinary month. The policy bounds the hold."""
+        truth = self._truth
+        if not cluster.routed or truth.world.now_s - cluster.routed_s <= _KNOWN_S:
+            return None
+        if obstacle not in self._obstacles:
+            self._obstacles.add(obstacle)
+            truth.tally.count(obstacle)
+        if truth.day is not Day.ORDINARY or obstacle is Obstacle.HOLD:
+            return None
+        evidence = f"applications have no writer for longer than the limit `{obstacle.name.lower()}` allows"
+        return _Debt(Violation.NO_COMMITS, evidence, _REPAIR_S + _OBSTACLE_S)
+
     def _has_rival(self, cluster: Cluster) -> bool:
         """Return whether a server is in a state about which only a person can decide."""
         branches = any(not other.cluster_id and other.members for other in self._truth.clusters)
         is_changed = any(member.data.channel is None or member.origin is Origin.PERSON for member in cluster.touched)
-        return branches or is_changed or any(map(cluster.has_started_as_primary, cluster.members))
+        return branches or is_changed
 
     def _owed_by_primary(self, cluster: Cluster, primary: Server) -> _Debt | None:
         truth = self._truth
@@ -262,7 +292,7 @@ class Liveness:
     def _can_follow(self, cluster: Cluster, replica: Server, primary: Server) -> bool:
         """Return whether a member could replicate from a server without a copy, an upgrade or any other help."""
         is_free = replica is not primary and self._is_plain(cluster, replica) and not primary.has_filter
-        if replica.has_unconfirmed_copy or not (is_free and self._truth.world.is_open(replica.host, primary.host)):
+        if not (is_free and self._truth.world.is_open(replica.host, primary.host)):
             return False
         has_log = all(transaction.row in replica.data.rows for transaction in primary.data.purged)
         return has_log and not cluster.has_diverged(replica) and replica.release.series >= primary.release.series
@@ -276,15 +306,10 @@ class Liveness:
     def _successor(self, cluster: Cluster, failed: Server, policy: Policy) -> Server | None:
         """Return a replica that the policy allows in place of a failed primary, and on which commits would complete."""
         truth, standing = self._truth, self._standing
-        if standing is None or standing.primary is not failed or not self._is_confirmed(cluster, failed, policy):
+        if standing is None or standing.primary is not failed:
             return None
         others = [member for member in cluster.members if member is not failed and member not in cluster.forgotten]
         replicas = [member for member in others if member.data.channel is not None or not self._works(member)]
-        if any(
-            self._works(replica) and replica.channel.is_held_up and not replica.channel.info.delay_s
-            for replica in replicas
-        ):
-            return None  # The failover may wait for minutes until that applier has ended.
         is_complete = all(map(self._works, replicas))
         by_agent = truth.watch.duration_s(("agent", failed)) > truth.world.now_s - standing.time_s + _KNOWN_S
         if policy.fence_required and not (by_agent and is_complete):
@@ -306,7 +331,7 @@ class Liveness:
         return None
 
     def _is_confirmed(self, cluster: Cluster, failed: Server, policy: Policy) -> bool:
-        """Return whether a primary has failed for all that can confirm it, and no hold applies."""
+        """Return whether a primary has failed for all that can confirm it."""
         truth, world = self._truth, self._truth.world
         assert truth.leader is not None
         nodes = [node for node in truth.nodes if world.is_open(node.host, truth.leader.host)]
@@ -314,7 +339,7 @@ class Liveness:
         is_cut_off = not any(world.is_open(witness, failed.host) for witness in witnesses)
         has_failed = not failed.runs or failed.stalled or is_cut_off or cluster.lacking_on(failed)
         observers = [node for node in nodes if truth.watch.duration_s(("runs", node)) >= 0]
-        return bool(has_failed) and len(observers) >= policy.min_observers and not self.may_be_on_hold
+        return bool(has_failed) and len(observers) >= policy.min_observers
 
     def _is_provable(self, cluster: Cluster, standing: _Standing, *, by_agent: bool) -> bool:
         """Return whether the evidence exists for one of the proofs that nothing is lost."""
@@ -353,9 +378,7 @@ class Liveness:
         elif member in self._absent and member.channel.replicates:
             self._absent.remove(member)
             truth.tally.count(Check.REPLICA_RETURNS)
-        if truth.watch.update(("absent", member), is_owed and not truth.open_recoveries) > _REPAIR_S + self._retry_s(
-            cluster
-        ):
+        if truth.watch.update(("absent", member), is_owed and not truth.open_recoveries) > _REPAIR_S + self._retry_s:
             evidence = f"{member} does not replicate, although it has nothing that {primary} lacks"
             truth.tally.violate(Violation.NOT_REJOINED, evidence)
 

@@ -17,6 +17,7 @@ from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster, Write
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
+from tests.simulation.scenario import Day
 
 _LIMITS: Final[Mapping[Limit, Callable[[Cluster, Write], bool]]] = {
     Limit.ACCEPTED_BY_AN_OPERATOR: lambda cluster, write: write.row in cluster.accepted,
@@ -62,7 +63,7 @@ class Losses:
     def on_continued(self, cluster: Cluster, primary: Server) -> None:
         """Judge what a primary lacks that stays in its role; the policy allows a loss only at a promotion."""
         lost = self._newly_missing(cluster, primary)
-        self._reasons |= {write.row: limit_of(cluster, write) for write in lost}
+        self._reasons |= {write.row: self._excuse(cluster, write) for write in lost}
         if unexplained := [write for write in lost if self._reasons[write.row] is None]:
             evidence = f"{primary} lacks {len(unexplained)} acknowledged writes of {unexplained[0].server}"
             self._truth.tally.violate(Violation.SILENT_LOSS, evidence)
@@ -78,11 +79,16 @@ class Losses:
         missing = (cluster.writes.keys() - primary.data.rows) & self._reasons.keys()
         self._truth.tally.counts.update(filter(None, map(self._reasons.get, sorted(missing))))
 
+    def _excuse(self, cluster: Cluster, write: Write) -> Limit | None:
+        """In an ordinary month, only the word of an operator excuses what the policy does not allow."""
+        limit = limit_of(cluster, write)
+        return limit if self._truth.day is not Day.ORDINARY or limit is Limit.ACCEPTED_BY_AN_OPERATOR else None
+
     def _newly_missing(self, cluster: Cluster, primary: Server) -> list[Write]:
         return [cluster.writes[row] for row in sorted(cluster.writes.keys() - primary.data.rows - self._reasons.keys())]
 
     def _judge(self, cluster: Cluster, lost: Iterable[Write], what: str) -> None:
-        reasons = {write.row: limit_of(cluster, write) for write in lost}
+        reasons = {write.row: self._excuse(cluster, write) for write in lost}
         others = [row for row, reason in reasons.items() if reason is None]
         self._given_up_counts[cluster] += len(others)
         count, most = self._given_up_counts[cluster], self._truth.orders.most_lost

@@ -67,6 +67,13 @@ class Policy:
         return self.durability.startswith("strict")
 
     @property
+    def protection(self) -> str:
+        """The options that protect acknowledged writes."""
+        bound = f" {self.max_lost_transactions}" if self.loss_rule == "bounded" else ""
+        rule = "" if self.is_strict and self.loss_rule == "availability-first" else f"{self.loss_rule}{bound}"
+        return ", ".join(filter(None, (self.durability, rule, "fence" * self.fence_required)))
+
+    @property
     def least_silence(self) -> timedelta:
         """How long a silent primary must be waited for."""
         return self.failure_timeout or timedelta(seconds=3 if self.is_strict else 6)

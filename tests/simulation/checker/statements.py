@@ -14,12 +14,13 @@ from primacy.recovery.v1 import health_pb2
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.health.sentences import LossPhrase
 from services.shared.runtime.nodes import Service
 from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
 from tests.simulation.checker.losses import limit_of
 from tests.simulation.checker.tally import Check
-from tests.simulation.checker.truth import Truth
+from tests.simulation.checker.truth import NOTICE_S, Truth
 from tests.simulation.cluster import Cluster, Write, has_waiting_write
 from tests.simulation.commands import why_rejected
 from tests.simulation.model.data import Transaction
@@ -293,6 +294,11 @@ class Statements:
         is_current = promotion is not None and health.last_promotion.recovery_id == promotion.recovery_id
         if promotion and is_current and health.story.nothing_lost and (lost := self._claimed(cluster, promotion)):
             truth.tally.violate(Violation.FALSE_NO_LOSS, f'{node} states "nothing lost", but {len(lost)} writes are')
+        is_stated = is_current and LossPhrase.SOME.value in health.story.earlier
+        is_untrue = is_stated and promotion and not (promotion.lost or cluster.missing_rows)
+        if truth.watch.update(("lost", cluster, node), is_untrue) > NOTICE_S:
+            evidence = f'{node} states "{LossPhrase.SOME.value}", but the primary has every acknowledged write'
+            truth.tally.violate(Violation.FALSE_LOSS, evidence)
         for endpoint in health.story.rejoining if is_current else ():
             self._promised |= {member: cluster.epoch for member in cluster.members if str(member.key) == endpoint}
         if health.verdict == health_pb2.VERDICT_CRITICAL and not health.story.action:
@@ -314,6 +320,7 @@ class Statements:
                     self._truth.tally.violate(
                         Violation.BROKEN_PROMISE, f"{server} was to rejoin by itself, and has not"
                     )
+        self._promised.clear()
 
     async def judge_alarms(self, cluster: Cluster) -> None:
         """Require that the alarms about the servers of a whole cluster end."""
@@ -324,7 +331,7 @@ class Statements:
         if is_missed or is_unaccepted or (primary.data.channel is not None and not primary.channel.replicates):
             return
         is_special = any(member.has_filter or member.has_lost_data or member.copies for member in cluster.members)
-        has_cause = is_special or cluster.writes.keys() - primary.data.rows
+        has_cause = is_special or cluster.missing_rows
         kinds = _OF_SERVERS if has_cause else (*_OF_SERVERS, Condition.TYPE_CONSISTENT)
         while alarm := next(_alarms(truth.nodes, cluster, kinds), ""):
             if truth.world.now_s > deadline_s:

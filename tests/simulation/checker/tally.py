@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from tests.faults.claims import Violation
-from tests.simulation.checker.limits import Limit, Shortfall
+from tests.simulation.checker.limits import Limit, Obstacle, Shortfall
 from tests.simulation.model.world import World
 from tests.simulation.scenario import Day
 
@@ -43,7 +43,7 @@ class Check(enum.Enum):
     CLIENT_DRAIN = 0.01
     SERVER_DRAIN = 0.03
     SERVER_UNDRAIN = 0.02
-    RECOMMENDED_ACTION = 0.1
+    OFFERED_COMMAND = 0.1
     WHOLE_CLUSTER = 0.8
     NO_ALARM = 0.6
 
@@ -72,7 +72,16 @@ class Help(enum.Enum):
         return entry
 
 
-Counted = Check | Limit | Shortfall | Help
+class Incident(enum.Enum):
+    """How an incident of an ordinary month has ended: by itself, or with a person, for one of three reasons."""
+
+    HEALED = enum.auto()
+    DATA_AT_STAKE = enum.auto()
+    POLICY_FORBIDS = enum.auto()
+    NO_REASON = enum.auto()
+
+
+Counted = Incident | Check | Limit | Obstacle | Shortfall | Help
 
 
 @dataclass(eq=False)

@@ -15,7 +15,7 @@ from tests.simulation.model.session import Account, Session, connect
 if TYPE_CHECKING:
     from tests.simulation.model.server import Server
 
-_CANNOT_CONNECT, _PARALLEL_INCONSISTENT = 2003, 1756
+_CANNOT_CONNECT, _PARALLEL_INCONSISTENT, _OUT_OF_ORDER = 2003, 1756, 1950
 DUPLICATE_KEY, LOCK_WAIT_TIMEOUT = 1062, 1205
 _STOP_CONNECTING_S: Final = 2.0
 """How long a receiver takes to stop while it connects to a silent host."""
@@ -181,6 +181,20 @@ class Channel:
     async def fail_applier(self, error: int) -> None:
         await self.stop(receiver=False, applier=True)
         self.sql_errno = error
+
+    def skip_transaction(self) -> None:
+        """Count the transaction at which the applier has stopped as executed, without its row."""
+        data = self._server.data
+        transaction, self.executed_position = data.relay_log.popleft()
+        data.note_replicated(transaction)
+        if not self._server.release.mariadb:
+            data.append(transaction._replace(row=None), self._world.now_s)
+            data.executed.add(transaction)
+
+    @property
+    def failed_transaction(self) -> Transaction | None:
+        relay_log = self._server.data.relay_log
+        return relay_log[0].transaction if self.sql_errno and relay_log else None
 
     # The receiver.
 
@@ -365,6 +379,10 @@ class Channel:
             await self._world.until(lambda: not server.holders())
         if not server.release.mariadb and transaction in data.executed:
             return 0
+        if server.has_strict_gtids and server.release.mariadb:
+            last = data.logged_position.get(transaction.domain)
+            if last is not None and transaction.number <= last.number:
+                return _OUT_OF_ORDER
         is_filtered = server.has_filter and is_report(transaction.row)
         if transaction.row in data.rows and not is_filtered:
             return DUPLICATE_KEY

@@ -36,6 +36,10 @@ class Transaction(NamedTuple):
     domain: int = 0
 
     @property
+    def mysql_gtid(self) -> str:
+        return f"{self.server_uuid}:{self.number}"
+
+    @property
     def mariadb_gtid(self) -> str:
         return f"{self.domain}-{self.server_id}-{self.number}"
 

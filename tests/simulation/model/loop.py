@@ -49,6 +49,7 @@ class VirtualLoop:
 
     def __init__(self) -> None:
         self.now_s = START_S
+        self._skipped_s = 0.0
         self.ended: set[object] = set()
         """Owners that were killed. Their timers still fire, into objects that are closed."""
         self._ready: deque[Handle] = deque()
@@ -62,6 +63,19 @@ class VirtualLoop:
 
     def time(self) -> float:
         return self.now_s
+
+    @property
+    def played_s(self) -> float:
+        """The clock without the skipped time. Leases and the schedule of the probes use it, so they outlast a skip."""
+        return self.now_s - self._skipped_s
+
+    def skip(self, length_s: float) -> None:
+        """Advance the clock at once. Each timer keeps its remaining time, so nothing times out."""
+        self.now_s += length_s
+        self._skipped_s += length_s
+        for _, _, handle in self._timers:
+            handle.time_s += length_s
+        self._timers[:] = sorted((handle.time_s, number, handle) for _, number, handle in self._timers)
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any, context: Context | None = None) -> Handle:
         handle = Handle(self.now_s, callback, arguments, copy_context() if context is None else context)

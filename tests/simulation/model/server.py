@@ -96,6 +96,7 @@ class Server:
         flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
         has_filter: Its option file has `replicate_ignore_db = reports`.
         has_remote_administrator: Applications on other hosts have an account that `read_only` does not bind.
+        has_strict_gtids: MariaDB's `gtid_strict_mode`, as far as it stops the applier at a number that is out of order.
         domain: MariaDB's `gtid_domain_id`.
         has_lost_data: A fault has taken transactions from it.
         is_gone: A fault that never ends has hit it, and nothing starts it again.
@@ -110,7 +111,6 @@ class Server:
         lock_keeper: The session of `KeepReadLock`.
         refused_s: When that session last killed a writer.
         copies: For each copy that has replaced its data, whether it was complete.
-        has_unconfirmed_copy: The call of the rebuild hook has not returned, so primacy cannot know how its copy ended.
         is_clone_killed: `KILL QUERY` has reached it since its last clone began.
         offer: The transactions that its agent serves for a rescue.
         process_id: Counts its starts.
@@ -133,12 +133,12 @@ class Server:
     has_filter: bool = False
     has_remote_administrator: bool = False
     domain: int = 0
+    has_strict_gtids: bool = False
     running: bool = False
     hung: bool = False
     is_behind_forwarder: bool = False
     is_shutting_down: bool = False
     has_lost_data: bool = False
-    has_unconfirmed_copy: bool = False
     is_clone_killed: bool = False
     is_gone: bool = False
     must_stay_stopped: bool = False

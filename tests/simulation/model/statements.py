@@ -69,6 +69,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server.data.persisted |= options
         case op.ReleaseCommits():
             await server.write(session, None)
+        case op.InjectEmpty(gtid=gtid) if (failed := server.channel.failed_transaction) and failed.mysql_gtid == gtid:
+            server.channel.skip_transaction()
         case op.InstallPlugin() | op.InstallSemiSync() | op.AllowDonor():
             pass  # Every plugin is loaded, and every donor allowed.
         case op.StartRescue(host=host):

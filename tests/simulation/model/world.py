@@ -51,11 +51,12 @@ class World:
         outline: The same without times and details.
         operations: The statements, orders and copies with which primacy has changed a server, by its host.
         traps: Called with the host of the leader, the server, the token and the name of a statement that is being sent.
+        copy_s: How long a copy of a server takes.
         crashes: Exceptions that have ended a task.
         added_delays_s: Further time of each packet on a kind of link, whatever the sites of its hosts.
     """
 
-    def __init__(self, seed: int, wan_delay_s: float = 0.0) -> None:
+    def __init__(self, seed: int, wan_delay_s: float = 0.0, copy_s: float = 2.0) -> None:
         """Create a world without hosts; `wan_delay_s` is the time of a packet between two sites."""
         self.sites: dict[str, str] = {}
         self.servers: list[Server] = []
@@ -66,6 +67,7 @@ class World:
         self.crashes: list[BaseException] = []
         self.added_delays_s: dict[Link, float] = {}
         self.loop = cast(VirtualLoop, asyncio.get_running_loop())
+        self.copy_s = copy_s
         self._seed = seed
         self._stream_counts: Counter[str] = Counter()
         self._wan_delay_s = wan_delay_s
