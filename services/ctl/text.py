@@ -29,10 +29,11 @@ class Mood(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A piece of text with one mood."""
+    """A piece of text with one mood. A line with a command is never broken, so that it can be copied."""
 
     text: str
     mood: Mood = Mood.PLAIN
+    is_command: bool = False
 
 
 Line = tuple[Span, ...]
@@ -86,6 +87,9 @@ def wrapped(lines: Iterable[Line], hang: int = 2) -> list[Line]:
 
 
 def _wrapped(content: Line, hang: int) -> Iterator[Line]:
+    if any(span.is_command for span in content):
+        yield content
+        return
     text = "".join(span.text for span in content)
     moods = [span.mood for span in content for _ in span.text]
     margin = " " * (len(text) - len(text.lstrip(" ")) + hang)

@@ -55,7 +55,7 @@ def on_one_screen(fleet: Fleet, output: list[Line]) -> str:
     lines = [plain(content) for content in output]
     fleet.world.note("\n".join(["output:", *lines]))
     assert len(lines) < _SCREEN, "\n".join(lines)
-    assert [line for line in lines if len(line) > COLUMNS and not line.lstrip().startswith("`")] == []
+    assert [line for line in lines if len(line) > COLUMNS and not re.match(r" *(`|\d\. primacy )", line)] == []
     return " ".join(" ".join(lines).split())
 
 
@@ -254,10 +254,12 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
         replica = fleet.clusters[0].members[1]
         with fleet.world.cut(replica.host):
             fleet.checker.on_fault()
-            await asyncio.sleep(22)
+            await asyncio.sleep(14)
+            assert flavor is Flavor.MARIADB or status(fleet).startswith("CRITICAL"), "10 s, and the probes before"
+            await asyncio.sleep(8)
             assert re.match(
                 r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
-                r" r1\.dc2 \(site dc2\) does not respond\. To do: .*start or repair a replica",
+                r" r1\.dc2 \(site dc2\) does not respond\. To do: check the host of r1",
                 status(fleet),
             )
         fleet.checker.on_fault()

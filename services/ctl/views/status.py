@@ -35,9 +35,11 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.advice import advice_lines
+from services.ctl.views.advice import to_do_lines
 from services.ctl.views.cluster import last_promotion_lines, planned_work_lines, standby_line, unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
+from services.shared.advice.convert import advice_from_proto
+from services.shared.topology.instance import heading_of
 
 _SCREEN: Final = 18
 """Lines for clusters and the group, after which further clusters are only counted."""
@@ -55,7 +57,7 @@ def verdict_of(response: health_pb2.GetHealthResponse, *, of_cluster: bool) -> t
 
 
 def _headline(cluster: health_pb2.ClusterHealth) -> str:
-    return f"{cluster.name}: {_first_line(cluster.story)}"
+    return f"{heading_of(cluster.name, cluster.primary)}: {_first_line(cluster.story)}"
 
 
 def _first_line(story: health_pb2.Story) -> str:
@@ -77,12 +79,12 @@ def health_lines(
     first = problems.pop(summary, None)
     lines = [] if clusters and summary == _headline(clusters[0]) else wrapped([line(_verdict(verdict), f": {summary}")])
     if first is not None and not _is_stated(first, stated):
-        lines += wrapped(indent(advice_lines(first.advice)))
+        lines += wrapped(indent(to_do_lines(first.advice, full=full)))
     group = [
         content
         for cause in problems.values()
         if not _is_stated(cause, stated)
-        for content in (line(_scope(cause), f": {cause.evidence}."), *indent(advice_lines(cause.advice)))
+        for content in (line(_scope(cause), f": {cause.evidence}."), *indent(to_do_lines(cause.advice, full=full)))
     ]
 
     for number, cluster in enumerate(clusters):
@@ -105,7 +107,7 @@ def health_lines(
 
 
 def _is_stated(cause: Condition, actions: Sequence[str]) -> bool:
-    return any(option.text in actions for option in cause.advice.options[:1])
+    return bool(cause.advice.options) and advice_from_proto(cause.advice).recommended.text in actions
 
 
 def _scope(cause: Condition) -> Cell:
@@ -116,17 +118,18 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extra
     story, shortened = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
     body = [line(shortened(sentence)) for sentence in story.why[1:]]
     if story.action:
-        body += advice_lines(story.advice)
+        body += to_do_lines(story.advice, full=full)
     elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
-        body += [
-            line(good("Nothing to do.")),
-            *(line(dim("Optional: "), option.text) for option in story.advice.options),
-        ]
+        body.append(line(good("Nothing to do.")))
+        body += to_do_lines(story.advice, full=True, label="Optional") if full else []
     if story.earlier:
         body.append(line(dim("Earlier: "), shortened(story.earlier)))
     if with_extras:
-        body += [*_rebuild_lines(cluster), *_agents_lines(cluster, full=full)]
-    return wrapped([line(verdict, strong(cluster.name), f": {shortened(_first_line(story))}"), *indent(body)])
+        has_outage = story.writes not in (health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
+        body += _rebuild_lines(cluster) if full or not has_outage else []
+        body += _agents_lines(cluster, full=full)
+    heading = strong(heading_of(cluster.name, cluster.primary))
+    return wrapped([line(verdict, heading, f": {shortened(_first_line(story))}"), *indent(body)])
 
 
 def _without_domain(endpoints: Sequence[str], sentence: str) -> str:

@@ -495,8 +495,7 @@ def _add_to_do(story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_
     if health.verdict == pb.VERDICT_CRITICAL:
         required.append(_advice(_Problem((), facts.running or cause_of(health.conditions)), facts))
     if advice := min(filter(None, required), key=lambda advice: advice == _WAIT, default=NO_ADVICE):
-        is_choice = all(option.condition for option in advice.options[:2])  # Only a person knows which one holds.
-        story.action = Advice(advice.options[: 2 if is_choice else 1]).text
+        story.action = advice.recommended.text
     else:
         for problem in by_urgency:
             advice |= _advice(problem, facts)

@@ -15,6 +15,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.topology.instance import heading_of
 from services.shared.topology.key import InstanceKey
 
 PENDING_FOR: Final = timedelta(seconds=5)
@@ -160,7 +161,7 @@ def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) 
 
 def headline_of(cluster: pb.ClusterHealth) -> str:
     """Return a cluster in one line: its name, the present, and the first reason."""
-    return " ".join((f"{cluster.name}:", cluster.story.now, *cluster.story.why[:1]))
+    return " ".join((f"{heading_of(cluster.name, cluster.primary)}:", cluster.story.now, *cluster.story.why[:1]))
 
 
 def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:

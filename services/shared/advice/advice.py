@@ -33,9 +33,13 @@ class Request:
         return replace(self, effect=effect, gives_up=gives_up)
 
     @property
+    def result(self) -> str:
+        """What it does and gives up, as the rest of a sentence; empty if the command says it all."""
+        return ", and ".join(filter(None, (self.effect, self.gives_up and f"gives up {self.gives_up}")))
+
+    @property
     def text(self) -> str:
-        results = filter(None, (self.effect, self.gives_up and f"gives up {self.gives_up}"))
-        return f"`primacy {self.command}` {', and '.join(results)}".rstrip()
+        return f"`primacy {self.command}` {self.result}".rstrip()
 
 
 def _as_json(value: object) -> object:
@@ -163,6 +167,17 @@ class Advice:
     def __or__(self, other: Advice) -> Advice:
         return Advice(tuple(dict.fromkeys((*self.options, *other.options))))
 
+    @property
+    def steps(self) -> tuple[AdviceStep, ...]:
+        """The steps of the first option, if any."""
+        return self.options[0].steps if self.options else ()
+
+    @property
+    def recommended(self) -> Advice:
+        """The options up to the first one without a condition, because only a person knows which condition holds."""
+        last = next((index for index, option in enumerate(self.options) if not option.condition), len(self.options))
+        return Advice(self.options[: last + 1])
+
     def after(self, *steps: AdviceStep) -> Advice:
         """Return the advice with steps before those of each option, which then does not repeat them."""
         options = (replace(option, steps=tuple(dict.fromkeys((*steps, *option.steps)))) for option in self.options)
@@ -188,3 +203,8 @@ NO_ADVICE: Final = Advice()
 def by_hand(*texts: str) -> Advice:
     """Return advice whose options are each one piece of work for a person."""
     return Advice(tuple(Option((ByHand(text),)) for text in texts))
+
+
+def manual_repair(server: InstanceKey) -> Advice:
+    """Return the advice for a problem of which every option was dropped."""
+    return by_hand(f"repair {server} by hand, because primacy cannot do so in this state")

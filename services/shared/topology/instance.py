@@ -316,6 +316,11 @@ def in_one_galera_cluster(instances: Collection[Instance]) -> bool:
     return len(names) == 1 and "" not in names
 
 
+def heading_of(alias: str, primary: str) -> str:
+    """Return how people see a cluster. A default alias names its first primary, so the present one replaces it."""
+    return primary if primary and is_endpoint(alias) else alias
+
+
 def is_endpoint(alias: str) -> bool:
     """Return whether an alias is a default one: the endpoint of a server."""
     return endpoint_in(alias) is not None

@@ -277,3 +277,11 @@ def test_import_that_cannot_move_from_a_former_primary_is_corrected_or_removed(c
     assert steps(given)[-2:] == [ByHand, "cluster upstream accept shop --channel import"]
     assert "set SOURCE_AUTO_POSITION = 1; then" in given.text
     assert "primacy cluster upstream remove shop --channel import" in given.options[1].text
+
+
+@pytest.mark.parametrize("kind", [K.ERRANT_TRANSACTIONS, K.CAN_REJOIN, K.TRANSACTIONS_LOST, K.DATA_DRIFT])
+def test_primary_is_never_advised_a_rebuild_or_a_rejoin(kind: K) -> None:
+    options = advice(kind, UP, A, B, about="p").options
+    methods = {step.method for option in options for step in option.steps if isinstance(step, Request)}
+    assert options
+    assert methods.isdisjoint((advised.rebuild(UP.key).method, advised.rejoin(UP.key).method))

@@ -56,8 +56,9 @@ _SAY_UNPROTECTED: Final = frozenset(
 )
 """Findings of the decision table that already report that no replica replicates from a primary."""
 _LOCKED: Final = FindingKind.LOCKED_SEMI_SYNC_PRIMARY
-_LONGEST_COMMIT_WAIT: Final = timedelta(seconds=10)
-"""The default timeout of semi-synchronous replication. Backups and large transactions block commits for less time."""
+_LONGEST_COMMIT_WAIT: Final = timedelta(seconds=5)
+"""Its finding is pending for as long again. Together that is the default timeout of semi-synchronous replication;
+backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
 ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a replica that acknowledges")
 

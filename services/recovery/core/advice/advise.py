@@ -26,6 +26,7 @@ from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
     WaitUntil,
+    manual_repair,
 )
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -77,6 +78,10 @@ _OF_WRITERS: Final = (FindingKind.NO_WRITABLE_PRIMARY, FindingKind.SEVERAL_PRIMA
 
 def advise(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Advice:
     """Return the advice for a problem, given what the decision about its cluster waits for."""
+    return _options(problem, known, waits) or problem.manual or manual_repair(problem.server)
+
+
+def _options(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Advice:
     server, author = instance_of(known.cluster.snapshot, problem.server), AUTHORS.get(problem.kind, outage.of_finding)
     if rejoin.is_replaced_and_down(server, known) and problem.kind in _OF_SILENCE:
         return rejoin.restart(known, server) | rehearsed.forgetting(server.key)

@@ -30,7 +30,7 @@ def of_lost(problem: Problem, former: Instance, known: DecisionInput) -> Advice:
     if problem.manual:  # A rebuild has exported them.
         return problem.manual.then(acknowledge)
     export = advised.export_errant(former.key).that("shows the rows to write again")
-    return rejoin.rebuild(known, former.key).after(export) | acceptance
+    return (rejoin.rebuild(known, former.key) or Advice.of(acknowledge)).after(export) | acceptance
 
 
 def of_setback(problem: Problem, server: Instance, known: DecisionInput) -> Advice:

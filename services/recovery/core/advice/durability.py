@@ -8,7 +8,7 @@ from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.candidates.outcome import why_no_acknowledger
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -17,11 +17,13 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.safety.durability import awaited_servers, why_unattainable
+from services.recovery.core.servers.positions import by_position
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
     StartServer,
     WaitUntil,
+    by_hand,
 )
 from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.instance import Instance
@@ -60,12 +62,27 @@ def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> 
 
 
 def _until_reconciled(primary: Instance, known: DecisionInput) -> Advice:
-    if reason := why_unattainable(known.situation(primary.key)):
-        return Advice.of(rehearsed.against(reason))
+    if why_unattainable(situation := known.situation(primary.key)):
+        return of_unattainable(situation)
     if known.cluster.record is None:
         return Advice.of(WaitUntil("its primary is published"))
     gate = rehearsed.gate_before(known, RecoveryKind.RECONCILE, primary.key)
     return gate or Advice.of(WaitUntil("primacy has restored these settings"))
+
+
+def of_unattainable(situation: Situation) -> Advice:
+    """Return how a cluster becomes able to have the durability of its policy."""
+    primary = situation.primary
+    if primary.group is not None:
+        return by_hand("remove the durability from its policy")
+    if primary.co_primary:
+        return by_hand(f"make the co-primary of {primary.key} an ordinary replica")
+    if any(replica.replicating and by_position(replica, primary.key) for replica in situation.direct_replicas):
+        return Advice.of(advised.enable_gtid(str(primary.key)))
+    if situation.policy.durability is Durability.STRICT_CROSS_SITE:
+        is_placed = bool(primary.data_center)
+        return by_hand("start or add a replica in another site" if is_placed else "set the site of each server")
+    return by_hand("start or add a replica that acknowledges")
 
 
 def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:

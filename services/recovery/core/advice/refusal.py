@@ -10,6 +10,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.decision.earlier_recoveries import last_attempt
+from services.recovery.core.decision.gates import request_for
 from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -20,6 +21,7 @@ from services.shared.advice.advice import (
     Advice,
     AdviceStep,
     ByHand,
+    Request,
     WaitUntil,
     by_hand,
 )
@@ -71,6 +73,18 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
     ):  # That attempt met a second writer.
         return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
     return _of_replaced_primaries(known, action) | blocked.advice  # The dry run assumes that a rescue succeeds.
+
+
+def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice) -> Advice:
+    """Return the advice of a closed gate, without the request that bypasses it if its dry run is refused."""
+    bypass = request_for(action.finding)
+    if bypass is None or action.kind is None or known.rehearse(action.kind, action.server, action.target).successor:
+        return advice
+
+    def is_bypass(step: AdviceStep) -> bool:
+        return isinstance(step, Request) and step.command == bypass.command
+
+    return Advice(tuple(option for option in advice.options if not any(map(is_bypass, option.steps))))
 
 
 def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
@@ -156,9 +170,8 @@ def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
     promotion = Advice.of(request.that("promotes the standby, and states the loss"))
     requested = known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
     if requested.successor is None:
-        promotion = promotion.after(
-            *_acceptance_of_loss(known, action.server) or [rehearsed.against(requested.refusal_reason)]
-        )
+        acceptance = _acceptance_of_loss(known, action.server)
+        promotion = promotion.after(*acceptance) if acceptance else NO_ADVICE
     return outage.return_of_data(known, action.server) | promotion
 
 

@@ -1,7 +1,7 @@
 """The requests that the advice of several subjects has in common, each tried before it is given. Pure.
 
-A request comes first only if its dry run or its check passes on the last readings. Otherwise the steps against its
-refusal come before it.
+A request is advised only if its dry run or its check passes on the last readings, or after steps that are known to end
+its refusal. Otherwise its option is dropped.
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
     AdviceStep,
-    ByHand,
     Request,
     StartServer,
     by_hand,
@@ -41,11 +40,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 CHANNEL: Final = "its channel, with its account"
-
-
-def against(reason: str) -> ByHand:
-    """Return the step for a refusal for which no other is known."""
-    return ByHand(f"remove the obstacle ({reason})")
 
 
 def forgetting(server: InstanceKey, when: str = "it is permanently gone") -> Advice:
@@ -100,9 +94,8 @@ def why_refused(known: DecisionInput, request: ChangeRequest) -> str:
 
 
 def change(known: DecisionInput, checked: ChangeRequest, request: Request) -> Advice:
-    """Return the request for a topology change, which its planner gets as `checked`."""
-    refusals = [against(reason)] if (reason := why_refused(known, checked)) else []
-    return allowed(known, checked.instance, Advice.of(*refusals, request))
+    """Return the request for a topology change, which its planner gets as `checked`; nothing if it refuses."""
+    return NO_ADVICE if why_refused(known, checked) else allowed(known, checked.instance, Advice.of(request))
 
 
 def channel_argument(channel: str, server: Instance) -> str:
@@ -132,6 +125,8 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
         if server.co_primary and not why_refused(replace(known, cluster=alone), opening):
             separation = Advice.of(advised.reset_replication(primary).that("ends the pair", gives_up=CHANNEL), request)
             return by_hand(f"switch read_only off on {primary} by SQL") | allowed(known, primary, separation)
+        if server.sources and not why_refused(replace(known, cluster=alone), opening):
+            return allowed(known, primary, by_hand(f"remove the channel of {primary} by SQL").then(request))
     return change(known, opening, request)
 
 

@@ -13,12 +13,14 @@ from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import commits_prevent_copy, needs_backup, needs_hook
+from services.recovery.core.procedures.rebuild import commits_prevent_copy, is_cloned, needs_backup, needs_hook
 from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.positions import salvage
+from services.recovery.core.steps.operations import dialect_of
 from services.shared.advice.advice import (
+    NO_ADVICE,
     Advice,
     AdviceStep,
     ByHand,
@@ -44,6 +46,8 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     server = instance_of(known.cluster.snapshot, key)
     if server.allows_anonymous or known.cluster.primary is None:
         return _by_hand_only(server)
+    if key == known.primary.key:
+        return NO_ADVICE
     if acceptance := acceptance_of_imports(known, server):
         return acceptance
     primary = instance_of(known.cluster.snapshot, known.primary.key)
@@ -57,6 +61,8 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
 
     plan = known.rehearse(RecoveryKind.REJOIN, key, primary.key)
     steps = _preparations(known, server, primary, plan)
+    if steps is None:
+        return _instead(known, server, primary, plan)
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
         steps = [ByHand("remove the cause of its failed rejoin")]
     return rehearsed.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
@@ -67,6 +73,8 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     server = instance_of(known.cluster.snapshot, key)
     if server.allows_anonymous or known.cluster.primary is None:
         return _by_hand_only(server)
+    if key == known.primary.key:
+        return NO_ADVICE
     if acceptance := acceptance_of_imports(known, server):
         return acceptance
     primary, role = instance_of(known.cluster.snapshot, known.primary.key), known.cluster.role_of(key)
@@ -91,6 +99,8 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if is_by_hook:
         advice = advice.after(rehearsed.policy_change(known, rebuild_by_hook=True).that("copies across versions"))
     steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
+    if steps is None:
+        return _instead(known, server, primary, plan)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand(f"back up {key}")] if may_lose_rows else []
     return rehearsed.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
@@ -122,8 +132,8 @@ def _by_hand_only(server: Instance) -> Advice:
 
 def _preparations(
     known: DecisionInput, server: Instance, primary: Instance, plan: Plan, *, is_explained: bool = False
-) -> list[AdviceStep]:
-    """Return the steps before a rejoin or a rebuild with this dry run.
+) -> list[AdviceStep] | None:
+    """Return the steps before a rejoin or a rebuild with this dry run; None: no step is known to end its refusal.
 
     Args:
         is_explained: The caller has a step against its refusal.
@@ -131,8 +141,36 @@ def _preparations(
     steps: list[AdviceStep] = []
     if plan.successor is None:
         steps = [*_start(server), *_upgrade(known, server), *_against_refusal(known, server, primary)]
-        steps = steps or ([] if is_explained else [rehearsed.against(plan.refusal_reason)])
+        if plan.kind is RecoveryKind.REBUILD and _lacks_hook(known, server):
+            return None
+        if not (steps or is_explained):
+            return None
     return [*steps, *_account(known, server, plan.kind)]
+
+
+def _lacks_hook(known: DecisionInput, server: Instance) -> bool:
+    return not (known.has_rebuild_hook or is_cloned(dialect_of(server), known.cluster.policy))
+
+
+def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Plan) -> Advice:
+    """Return the work by hand that takes the place of a refused rejoin or rebuild; nothing if there is none."""
+    key = server.key
+    is_in_use = server.group is not None or (server.leads and plan.refusal is PlanRefusal.VETO)
+    if is_in_use or plan.refusal is PlanRefusal.NOTHING_TO_DO:
+        return NO_ADVICE
+    if not known.cluster.is_serving(primary):
+        return Advice.of(WaitUntil("the cluster has a working primary"))
+    if plan.refusal is PlanRefusal.NOWHERE_TO_RELOCATE:
+        return by_hand(f"give {key} the version and the settings that a replica of {primary.key} needs")
+    if plan.kind is RecoveryKind.REJOIN:
+        return NO_ADVICE
+    restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL")
+    hook = (
+        by_hand("configure a `rebuild` hook, with which primacy can copy it")
+        if _lacks_hook(known, server)
+        else NO_ADVICE
+    )
+    return Advice.of(*_start(server), ByHand(f"back up {key}"), restore) | hook
 
 
 def _start(server: Instance) -> list[StartServer]:

@@ -11,7 +11,6 @@ from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
-    ByHand,
     WaitUntil,
     by_hand,
 )
@@ -56,10 +55,10 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
         )
     start = rehearsed.start_channel(channel.name, replica, known)
     if problem.manual:
-        return problem.manual.then(*start.options[0].steps)
+        return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start
-    return start.after(ByHand("remove the cause")) | _past_error(channel, replica, known)
+    return by_hand("remove the cause").then(*start.steps) | _past_error(channel, replica, known)
 
 
 def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, known: DecisionInput) -> bool:

@@ -83,6 +83,7 @@ def _separation(top: Instance, known: DecisionInput) -> Advice:
     if top.sources:
         reset = advised.reset_replication(top.key).that("detaches it", gives_up=rehearsed.CHANNEL)
         advice = rehearsed.change(known, ChangeRequest(ChangeKind.RESET_REPLICA, top.key), reset)
+        advice = advice or by_hand(f"remove the channel from {top.sources[0]} on {top.key} by SQL")
         if known.cluster.role_of(top.key) is not None:  # A forgotten server may need no split once it is detached.
             advice = advice.then(advised.split(top.key))
     return advice.when(f"{top.key} was separated on purpose")
@@ -153,7 +154,7 @@ def of_second_writer(problem: Problem, server: Instance, known: DecisionInput) -
         return adoption
     demotion = Advice.of(advised.read_only(server.key, on=True))
     if known.cluster.is_led:
-        demotion = demotion.then(*rejoin.attachment(known, server.key).options[0].steps)
+        demotion = demotion.then(*rejoin.attachment(known, server.key).steps)
     return rehearsed.allowed(known, server.key, demotion)
 
 

@@ -55,7 +55,7 @@ def of_stopped_upstream(problem: Problem, primary: Instance, known: DecisionInpu
     if channel.replicating:
         return problem.manual
     start = rehearsed.start_channel(channel.name, primary, known)
-    return problem.manual.then(*start.options[0].steps) or start | remove
+    return problem.manual.then(*start.steps) or (start and start | remove)
 
 
 def _until_moved(server: Instance, known: DecisionInput, event: str) -> Advice:

@@ -17,7 +17,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.advice.advice import Advice
+from services.shared.advice.advice import Advice, manual_repair
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.findings import FindingKind
@@ -244,6 +244,7 @@ class DecisionInput:
     def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
         """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between writers."""
         code = (FindingKind.SEVERAL_PRIMARIES if kind is None else _FINDINGS[kind]).orchestrator_code
+        advice = advice or manual_repair(server)
         blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, advice)
         return Wait(row, blocked, blocked)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from typing import Final
 
 from services.recovery.core.advice import refusal
 from services.recovery.core.cluster.cluster import Cluster
@@ -22,6 +23,9 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import awaited_servers
 from services.shared.registry.policy import Mode
+
+_LASTING: Final = (BlockerKind.ANTI_FLAPPING, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.RECOVERIES_DISABLED)
+"""Gates that stay closed for minutes, so that a dry run for their advice delays no failover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +70,8 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
     """Return the first closed gate of a call, apart from the one with this name."""
     gates = [gate for gate in gates_of(action) if gate.name != despite]
     blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
+    if blocked is not None and blocked.blocker in _LASTING:
+        return replace(blocked, advice=refusal.without_refused_bypass(known, action, blocked.advice))
     if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
         return blocked
     return replace(blocked, advice=refusal.of_failed_attempt(known, action, blocked))

@@ -30,7 +30,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.advice.advice import Advice, Request, WaitUntil, by_hand
+from services.shared.advice.advice import Advice, Request, WaitUntil, by_hand, manual_repair
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +50,13 @@ class Gate:
     def holds(self, finding: Finding, context: GateContext) -> Closed | None:
         """Return why it holds back a recovery that is due, with the request that bypasses it as the last option."""
         closed = self.check(finding, context)
-        if closed is None or not self.is_bypassed or (request := _request_for(finding)) is None:
+        if closed is None or not self.is_bypassed or (request := request_for(finding)) is None:
             return closed
         gives_up = "its data, which a copy replaces" if finding.procedure is RecoveryKind.REBUILD else ""
         return replace(closed, advice=closed.advice | Advice.of(request.that("starts it now", gives_up=gives_up)))
 
 
-def _request_for(finding: Finding) -> Request | None:
+def request_for(finding: Finding) -> Request | None:
     """Return the request that starts the recovery of a finding."""
     match finding.procedure:
         case None if finding.actionable:
@@ -179,7 +179,7 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
         finding.kind.orchestrator_code,
         closed.blocker,
         closed.reason,
-        closed.advice,
+        closed.advice or manual_repair(finding.instance),
         until_time=closed.until,
         by=closed.by,
     )
