@@ -51,6 +51,7 @@ from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
 from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.drills import Drills
+from services.recovery.controller.errant import ErrantTransactions
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
@@ -307,6 +308,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                     apart(partial(notifier.watch, events, lost_quorum)),
                     apart(partial(lift_blocks, node)),
+                    apart(ErrantTransactions(app).run),
                     apart(Drills(app, planned_work, health.clusters).run),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),

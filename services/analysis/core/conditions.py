@@ -148,7 +148,7 @@ def _open(view: ClusterView) -> Iterator[Gap]:
         # A primary counts the connection of a vanished replica until TCP gives up.
         if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
             text = f"commits on {writer.key} wait for a replica, and none is seen to receive"
-            yield Gap(writer.key, text, ACKNOWLEDGING_REPLICA, is_critical=True)
+            yield Gap(writer.key, text, ACKNOWLEDGING_REPLICA, timedelta(seconds=10), is_critical=True)
         if writer.commit_wait is not None:
             yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait))
 

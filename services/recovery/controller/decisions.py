@@ -118,10 +118,13 @@ class Decisions:
         """Return the advice for each problem of a cluster, given what its decision waits for."""
         known = self._known_about(cluster_id)
         try:
-            return [advise(problem, known, waits) for problem in problems]
+            return [advise(self._with_errant(problem), known, waits) for problem in problems]
         except Exception:  # What one server reports must not end the verdict on other clusters.
             log.exception("recovery.not_advised", extra={"cluster": cluster_id})
             return [problem.manual for problem in problems]
+
+    def _with_errant(self, problem: Problem) -> Problem:
+        return replace(problem, errant=self._state.errant_content(instance_of(self._state.snapshot, problem.server)))
 
     def rejoining(self, cluster_id: str) -> list[InstanceKey]:
         """Return the servers of a cluster that are down, and that primacy would rejoin once they run."""

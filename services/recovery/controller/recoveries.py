@@ -22,6 +22,7 @@ from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.decision.registry_gates import policy_lines
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
+from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import (
@@ -237,9 +238,12 @@ class Recoveries:
                     await asyncio.wait([self._working[cluster_id]])
 
     def ends_soon(self, cluster_id: str) -> bool:
-        """Return whether the work on a cluster is housekeeping, or a recovery that clients already see as ended."""
-        ended = (runner.recovery.cluster_id for runner in self._running.values() if runner.recovery.end_time)
-        return cluster_id in self._housekeeping or cluster_id in ended
+        """Return whether the work on a cluster is housekeeping, an injection, or has already ended for clients."""
+        running = (runner.recovery for runner in self._running.values() if runner.recovery.cluster_id == cluster_id)
+        return cluster_id in self._housekeeping or any(
+            recovery.end_time or (recovery.change and recovery.change.kind is ChangeKind.INJECT_EMPTY)
+            for recovery in running
+        )
 
     async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
         """Publish a server that an operator has promoted, with a record in the journal that states the loss.

@@ -16,6 +16,7 @@ from typing import Final, Generic, TypeVar
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.controller.healthy_time import shows_problem
+from services.recovery.core.cluster.errant import ErrantContent
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.decision.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
@@ -73,6 +74,8 @@ class NodeState:
     primaries: dict[str, ClusterRecord] = field(default_factory=dict)
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
+    errant_contents: dict[tuple[str, str], ErrantContent] = field(default_factory=dict)
+    """By server UUID and errant GTID set."""
     problem_times: dict[str, datetime] = field(default_factory=dict)
     publications: int = 0
     judgements: int = 0
@@ -422,6 +425,10 @@ class NodeState:
         """Return the recoveries of a cluster, oldest first."""
         records = sorted(map(self.records.__getitem__, self._about.get(cluster_id, ())), key=_age)
         return [record.recovery for record in records]
+
+    def errant_content(self, replica: Instance) -> ErrantContent | None:
+        """Return what the present errant transactions of a replica contain; None: they are not read."""
+        return self.errant_contents.get((replica.server_uuid, replica.errant_gtid_set))
 
     def lasting_alias(self, cluster_id: str, alias: str) -> str:
         """Return the alias of a cluster for records and the directory.

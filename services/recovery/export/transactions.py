@@ -178,9 +178,17 @@ def changes_data(server: InstanceKey, gtid_set: str, connection: ConnectionSetti
         ExportFailed: That is unknown, for example because they were purged.
     """
     with as_export_failure(server), connected(server, connection) as session:
-        log = read_log(session, MysqlErrant(MysqlGtidSet.parse(gtid_set)))
-        events = (event for gtid, logged in log if gtid for event in uncompressed(logged))
-        return not all(
-            Query.parse(event).changes_nothing if event.kind == Kind.QUERY else event.kind in WITHOUT_CHANGES
-            for event in events
-        )
+        errant, read = MysqlErrant(MysqlGtidSet.parse(gtid_set)), set[str]()
+        count = errant.required()
+        for gtid, logged in read_log(session, errant):
+            if gtid:
+                read.add(gtid)
+                if not all(map(_changes_nothing, uncompressed(logged))):
+                    return True
+            elif len(read) == count:  # Days of later transactions may follow.
+                break
+        return False
+
+
+def _changes_nothing(event: Event) -> bool:
+    return Query.parse(event).changes_nothing if event.kind == Kind.QUERY else event.kind in WITHOUT_CHANGES

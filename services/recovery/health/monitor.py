@@ -26,6 +26,7 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
+from services.recovery.core.cluster.errant import is_harmless
 from services.recovery.core.decision.decision import Wait
 from services.recovery.core.decision.standbys import standbys_of
 from services.recovery.core.model.finding import BlockedFinding
@@ -38,7 +39,14 @@ from services.recovery.health.lag_history import LagHistory, highest_lag
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.routers import doubtful_routes, misrouted
 from services.recovery.health.story import ClusterFacts, story_of
-from services.recovery.health.verdict import analysed_conditions, causes_of, cluster_health, dated, fleet_health
+from services.recovery.health.verdict import (
+    analysed_conditions,
+    causes_of,
+    cluster_health,
+    dated,
+    despite_harmless_errant,
+    fleet_health,
+)
 from services.recovery.messages.convert import (
     closure_to_proto,
     pause_to_proto,
@@ -342,6 +350,9 @@ class HealthMonitor:
             [wait.on_leader for wait in self._waits.get(cluster_id, ())],
             self._agents.get(cluster_id),
             self._routes.get(cluster_id),
+            list(filter(None, map(state.errant_content, state.snapshot.members(cluster_id))))
+            if state.errant_contents
+            else [],
         )
 
     def _assess(
@@ -378,6 +389,8 @@ class HealthMonitor:
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
+        harmless = [str(server.key) for server in members if is_harmless(server, state.errant_content(server))]
+        analysed = [despite_harmless_errant(condition, harmless) for condition in analysed]
         self._unadvised.pop(cluster_id, None)
         budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
         analysed = self._with_advice(cluster_id, analysed, earlier, budget)

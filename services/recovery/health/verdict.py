@@ -15,6 +15,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import heading_of
 from services.shared.topology.key import InstanceKey
 
@@ -144,6 +145,22 @@ def analysed_conditions(
         else (blindness.reason, blindness.evidence, advice_from_proto(blindness.advice))
     )
     return [by_type.get(kind) or dated(problem(kind, *why, unknown=True), earlier, now) for kind in OF_ANALYSIS]
+
+
+def despite_harmless_errant(condition: Condition, replicas: Collection[str]) -> Condition:
+    """Return a condition in which the errant transactions of these replicas are accepted: analysis cannot read them."""
+    if not replicas or condition.type != Condition.TYPE_CONSISTENT or condition.status != Condition.STATUS_FALSE:
+        return condition
+    causes = causes_of([deepcopy(condition)])
+    for cause in causes:
+        if cause.reason == FindingKind.ERRANT_TRANSACTIONS.code and cause.instance in replicas:
+            cause.accepted = "its errant transactions change no data"
+    result = condition_of(condition.type, causes, "")
+    if result.accepted and set(condition.affected_instances) - {cause.instance for cause in causes} - set(replicas):
+        return condition  # Another server lacks evidence, or its problem is not listed.
+    result.affected_instances[:] = condition.affected_instances
+    result.transition_time.CopyFrom(condition.transition_time)
+    return result
 
 
 def causes_of(conditions: Iterable[Condition]) -> list[Condition]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
+from services.recovery.core.cluster.errant import ErrantContent, is_harmless, takes_injection
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.decision.declarations import why_drift_returns
@@ -11,6 +12,7 @@ from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
+    WaitUntil,
 )
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
@@ -18,8 +20,17 @@ from services.shared.topology.role import Role
 
 
 def of_errant(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
+    if problem.errant is ErrantContent.BEING_READ:
+        return Advice.of(WaitUntil("primacy has read these transactions"))
+    injection = NO_ADVICE
+    if problem.errant is ErrantContent.NO_DATA and takes_injection(known.cluster):
+        request = advised.inject_errant(server.key).that("gives their GTIDs to the primary; they change no data")
+        injection = rehearsed.allowed(known, known.primary.key, Advice.of(request))
+    if is_harmless(server, problem.errant):
+        return injection or Advice.of(WaitUntil("the primary completes commits, so that they can be injected"))
     export = advised.export_errant(server.key).that("shows them")
-    return rejoin.rebuild(known, server.key).after(export) | problem.manual
+    rebuild = rejoin.rebuild(known, server.key).after(export)
+    return injection.when("they do not stand for skipped transactions") | rebuild | problem.manual
 
 
 def of_lost(problem: Problem, former: Instance, known: DecisionInput) -> Advice:

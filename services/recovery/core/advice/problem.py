@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from services.recovery.core.cluster.errant import ErrantContent
 from services.recovery.core.decision.decision import DecisionInput
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -24,12 +25,14 @@ class Problem:
     Attributes:
         channel: The name of the channel that it is about, if any.
         manual: The work by hand that analysis advises.
+        errant: What the errant transactions of the server contain; None: they are not read.
     """
 
     kind: FindingKind
     server: InstanceKey
     channel: str = ""
     manual: Advice = NO_ADVICE
+    errant: ErrantContent | None = None
 
 
 def reported_channel(problem: Problem, server: Instance) -> ReplicationChannel | None:

@@ -77,6 +77,10 @@ def read_only(server: InstanceKey, *, on: bool) -> Request:
     return Request.of(_TOPOLOGY + "SetReadOnly", fields, "server", "read-only", server, value_text(on))
 
 
+def inject_errant(server: InstanceKey) -> Request:
+    return Request.of(_TOPOLOGY + "InjectEmpty", {"instance": server}, "server", "errant", "inject", server)
+
+
 def start_replication(server: InstanceKey, channel: str = "") -> Request:
     return _of_channel("StartReplication", "start", server, channel)
 

@@ -1,0 +1,82 @@
+"""Reads the errant transactions of replicas, and injects harmless ones; the rules are in `core/cluster/errant.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final, NoReturn
+
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.cluster.errant import ErrantContent, is_harmless, is_worth_reading, takes_injection
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.errors import DomainError
+from services.shared.topology.instance import Instance
+
+log = logging.getLogger(__name__)
+
+_INTERVAL_S: Final = 0.5
+_FIRST_RETRY_S, _LAST_RETRY_S = 5.0, 3600.0
+_REST_FACTOR: Final = 4
+"""The pause after a round, in multiples of its duration: a read may have to parse a whole file of a binary log."""
+_CONTENTS: Final = {False: ErrantContent.NO_DATA, True: ErrantContent.DATA, None: ErrantContent.UNREADABLE}
+
+
+class ErrantTransactions:
+    """Every node reads each errant set once, for its verdict and its advice. The leader requests the injection."""
+
+    def __init__(self, app: RecoveryApp) -> None:
+        self._requests = app.requests
+        self._node = app.node
+        self._state = app.node.state
+        self._retries: dict[tuple[str, str], tuple[float, float]] = {}
+        """For each key of `errant_contents`, the monotonic time of the next attempt, and the pause after that one."""
+
+    async def run(self) -> NoReturn:
+        while True:
+            start_s = monotonic_s()
+            if self._state.ready:
+                await self._round()
+            await asyncio.sleep(max(_INTERVAL_S, _REST_FACTOR * (monotonic_s() - start_s)))
+
+    async def _round(self) -> None:
+        state = self._state
+        errant = (server for server in state.snapshot.instances.values() if server.errant_gtid_set)
+        replicas = {(server.server_uuid, server.errant_gtid_set): server for server in filter(is_worth_reading, errant)}
+        contents = {key: state.errant_contents.get(key, ErrantContent.BEING_READ) for key in replicas}
+        state.errant_contents = contents
+        self._retries = {key: retry for key, retry in self._retries.items() if key in replicas}
+        for key, replica in replicas.items():
+            due_s, pause_s = self._retries.get(key, (0.0, _FIRST_RETRY_S))
+            if monotonic_s() < due_s or state.is_failing_over(utc_now()):
+                continue
+            request = ChangeRequest(
+                ChangeKind.INJECT_EMPTY,
+                replica.key,
+                gtid_set=replica.errant_gtid_set,
+                owner="primacy",
+                reason="its errant transactions change no data",
+            )
+            if contents[key] in (ErrantContent.BEING_READ, ErrantContent.UNREADABLE):
+                contents[key] = _CONTENTS[(await self._node.executor.details(request, replica)).changes_data]
+            if injects := is_harmless(replica, contents[key]) and self._may_inject(replica):
+                await self._inject(request)
+            if injects or contents[key] is ErrantContent.UNREADABLE:
+                self._retries[key] = monotonic_s() + pause_s, min(2 * pause_s, _LAST_RETRY_S)
+
+    def _may_inject(self, replica: Instance) -> bool:
+        node = self._node
+        if not node.may_act or self._state.open_record(replica.cluster_id) is not None:
+            return False
+        situation = node.situation(replica.key)
+        primary = situation.cluster.primary.reading if situation.cluster.primary is not None else None
+        if primary is None or not takes_injection(situation.cluster):
+            return False
+        return not any(map(node.policies.why_not_reconciled, (primary, situation.subject)))
+
+    async def _inject(self, request: ChangeRequest) -> None:
+        """Its plan reads the servers and the transactions again."""
+        try:
+            await self._requests.change(request)
+        except DomainError as error:
+            log.warning("recovery.not_injected", extra={"instance": str(request.instance), "problem": str(error)})

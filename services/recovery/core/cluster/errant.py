@@ -1,0 +1,53 @@
+"""What is known about the errant transactions of a MySQL replica, and when they are injected automatically. Pure.
+
+`FLUSH PRIVILEGES` or `ANALYZE TABLE` on a replica takes a GTID, but changes no data. An empty transaction with that
+GTID on the primary ends the difference.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.steps.operations import MAX_INJECTED
+from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+
+class ErrantContent(enum.Enum):
+    """What the binary log of a replica shows about all its errant transactions."""
+
+    BEING_READ = enum.auto()
+    NO_DATA = enum.auto()
+    DATA = enum.auto()
+    UNREADABLE = enum.auto()
+
+
+def is_worth_reading(replica: Instance) -> bool:
+    """Return whether a server has errant transactions that could be injected."""
+    if replica.flavor is not Flavor.MYSQL or replica.role is not Role.REPLICA or not replica.reading.last_check_valid:
+        return False
+    try:
+        return 0 < MysqlGtidSet.parse(replica.errant_gtid_set).count() <= MAX_INJECTED
+    except GtidFormatError:
+        return False
+
+
+def is_harmless(replica: Instance, content: ErrantContent | None) -> bool:
+    """Return whether a replica differs from its source only by transactions of its own that change no data.
+
+    An empty transaction with the GTID of another server is a skip. Its injection would make all servers skip that one.
+    """
+    if content is not ErrantContent.NO_DATA or replica.role is not Role.REPLICA or replica.drift or replica.setback:
+        return False
+    return not MysqlGtidSet.parse(replica.errant_gtid_set).without_uuids([replica.server_uuid])
+
+
+def takes_injection(cluster: Cluster) -> bool:
+    """Return whether the primary is undisputed, has lost nothing, and would complete a commit."""
+    primary = cluster.primary.reading if cluster.primary is not None else None
+    if primary is None or not cluster.is_repairable or cluster.contenders or primary.setback is not None:
+        return False
+    return primary.writable and primary.commit_wait is None and not primary.semi_sync.lacks_replicas

@@ -1,0 +1,84 @@
+"""Advice on real servers: what `primacy status` prints can be run, and ends the problem."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from lab import Lab
+from lab.eventually import eventually
+from lab.nodes.operator import Operator, named_shop, suite_of
+from lab.nodes.outcome import assert_conditions
+from tests.support.recovery.lab_world import insert
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+
+
+async def status_with(operator: Operator, *texts: str, options: str = "") -> str:
+    """Return the first status that has all these texts."""
+    status = ""
+
+    async def has_texts() -> bool:
+        nonlocal status
+        status = await operator.run(f"status shop {options}", code=None)
+        return all(text in " ".join(status.split()) for text in texts)
+
+    await eventually(has_texts, within=40, message=lambda: status)
+    print(status)
+    return status
+
+
+def commands(status: str) -> list[str]:
+    return re.findall(r"^ +\d\. primacy (.*)$", status, re.MULTILINE)
+
+
+async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", semi_sync=True)
+    p, a, b = fleet
+
+    async def primary_has(gtid_set: str) -> bool:
+        return bool((await p.query(f"SELECT GTID_SUBSET('{gtid_set}', @@gtid_executed) AS has"))[0]["has"])
+
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("policy set shop --durability strict --reason test")
+        await operator.run("policy set shop --mode observe --reason test")
+        for server in fleet:
+            await server.execute("FLUSH PRIVILEGES")
+        await status_with(operator, "healthy: shop", "change no data")
+        assert not await primary_has(f"{a.server_uuid}:1")
+
+        await operator.run("policy set shop --mode act --reason test")
+        await eventually(partial(primary_has, f"{a.server_uuid}:1,{b.server_uuid}:1"), within=30)
+        await assert_conditions(suite.node(1), set())
+
+        unlock, lock = "SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"
+        await b.execute(unlock, "INSERT INTO app.writes (id) VALUES (5)", lock, "FLUSH PRIVILEGES")
+        await a.execute(unlock, "ANALYZE TABLE app.writes", "OPTIMIZE TABLE app.writes", lock)
+        await eventually(partial(primary_has, f"{a.server_uuid}:1-3"), within=30)
+        status = await status_with(operator, "data is at risk", "server rebuild")
+        assert commands(status) == [f"server errant export {b.endpoint}", f"server rebuild {b.endpoint}"]
+        assert not await primary_has(f"{b.server_uuid}:2")
+
+
+async def test_status_names_no_refused_command_after_the_last_writes_are_gone(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", semi_sync=True)
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("policy set shop --durability strict --reason test")
+        await b.execute("STOP REPLICA IO_THREAD")
+        await insert(p, 1)
+        await suite.caught_up()
+        a.kill()
+        p.kill()
+        await b.execute("START REPLICA IO_THREAD")
+
+        status = await status_with(operator, "writes FAIL", "--durability async", options="--full")
+        await operator.run("failover {p} --if-failed", code=1)
+        assert "primacy failover" not in status
+        await operator.run(commands(status)[0])
+        await operator.await_roles("shop", {"p": "deposed", "a": "left", "b": "primary"})
